@@ -147,6 +147,7 @@ class ConnectionMixin:
             self._folder,
             settings.keys,
             listen_url=settings.listen_url,
+            max_connections=settings.max_connections or 0,
         )
 
     def cluster_health(self) -> ClusterHealth:

@@ -15,7 +15,7 @@ from relet.maintain.schedules import FireSchedules
 from relet.maintain.tasks import BATCH_PAUSE_US, EXIT_CAUSE_WAIT_US, MaintenanceTask, Promote, Reclaim, ReclaimLocal
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Rng
 from relet.runtime.events import Emitter
-from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
+from relet.store.connections.connectivity import Connectivity, mark_worker_thread
 from relet.store.db.quarantine import Quarantine
 from relet.store.port.isolation import Isolation
 from relet.store.port.store import Store
@@ -154,7 +154,7 @@ class MaintenanceRunner:
             self._store_lock.release()
 
     def _store_with(self, isolation: Isolation) -> Store:
-        fail_fast_in_this_thread()
+        mark_worker_thread()
         if self._store is None:
             self._store = self._open_store()
         self._store.isolation = isolation

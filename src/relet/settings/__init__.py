@@ -21,7 +21,7 @@ from relet.rules.costs.prices import Price
 from relet.rules.limits.limits import QueueRule
 from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import DAY, SECOND
-from relet.settings.setting import Given, is_local, poll_within_lease
+from relet.settings.setting import Given, is_local, poll_within_lease, with_password_function
 from relet.settings.sources import from_code, from_environment, from_files, from_flags
 from relet.settings.table import BY_NAME, TABLE
 
@@ -33,6 +33,8 @@ class Settings(msgspec.Struct, frozen=True):
 
     url: str
     listen_url: str
+    max_connections: int | None
+    password_function: str
     call_timeout_us: int
     app: str
     worker: str
@@ -150,6 +152,8 @@ class Settings(msgspec.Struct, frozen=True):
             explicit = given.get(setting.name)
             values[setting.field] = setting.read(explicit) if explicit else setting.compute_default(values)
         check_combinations(values, given)
+        for name in ("url", "listen_url"):
+            values[name] = with_password_function(values[name], values["password_function"])
         return cls(**values, given=given)
 
     def source(self, name: str) -> str:

@@ -130,6 +130,12 @@ def _parse_address(value: object, name: str) -> str:
     return text
 
 
+def _parse_function(value: object, name: str) -> str:
+    if not isinstance(value, str) or (value.strip() and not is_function_reference(value.strip())):
+        raise UsageError(f"{name}: the value does not name a function.")  # It may be a secret, and is not shown.
+    return value.strip()
+
+
 def _parse_count(value: object, name: str) -> int:
     if isinstance(value, str) and value.strip().removeprefix("-").isdecimal() and len(value) <= 20:
         value = int(value)
@@ -269,6 +275,7 @@ def _format_size(size: int) -> str:
 URL = Kind("URL", _parse_url, redact_url)
 TEXT = Kind("text", _parse_text)
 ADDRESS = Kind("address", _parse_address)
+FUNCTION = Kind("module:function", _parse_function)
 WORKER = Kind("name", _parse_worker_name)
 COUNT = Kind("number", _parse_count, quoted=False)
 OPTIONAL_COUNT = Kind("number", _parse_optional_count, lambda count: str(count or 0), quoted=False)

@@ -148,6 +148,24 @@ def check_url_scheme(url: str) -> str | None:
     return "is not the URL of a store that Relet knows (sqlite, sqlite+stdlib, postgresql or cluster)"
 
 
+MIN_WORKER_CONNECTIONS = 4
+"""One each for claims, the heartbeat, short calls and transactions. With `listen_url`, a worker needs one more."""
+
+
+def check_max_connections(count: int | None) -> str | None:
+    """Return the reason to reject a limit with which no process can work, otherwise None."""
+    return zero_or_at_least(2, "must be 0 or at least 2: one for transactions, and one for other calls")(count or 0)
+
+
+def with_password_function(url: str, function: str) -> str:
+    """Add the setting `password_function` to a PostgreSQL URL, so that it reaches all code that connects."""
+    if not (function and url.startswith(("postgresql://", "postgres://"))):
+        return url
+    base, _, query = url.partition("?")
+    others = [option for option in query.split("&") if option and not option.startswith("password_function=")]
+    return f"{base}?{'&'.join([*others, f'password_function={function}'])}"
+
+
 def check_listen_url(url: str) -> str | None:
     """Return the reason to reject the URL if it is set but does not name PostgreSQL, otherwise None."""
     return None if not url or url.startswith(("postgresql://", "postgres://")) else "is not a postgresql:// URL"

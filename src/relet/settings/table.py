@@ -16,6 +16,7 @@ from relet.settings.setting import (
     at_least,
     between,
     check_listen_url,
+    check_max_connections,
     check_url_scheme,
     default_worker_name,
     poll_within_lease,
@@ -42,6 +43,24 @@ TABLE: tuple[Setting, ...] = (
         check_listen_url,
         example="postgresql://app@db.example.com:5432/shop",
         default_description="none: behind a pooler in transaction mode, workers poll",
+    ),
+    Setting(
+        "max_connections",
+        kinds.OPTIONAL_COUNT,
+        None,
+        "The most connections that one process keeps to a PostgreSQL store. At that limit, jobs and calls wait for a "
+        "connection. A worker needs at least 4.",
+        check_max_connections,
+        example=5,
+        default_description="0: no limit",
+    ),
+    Setting(
+        "password_function",
+        kinds.FUNCTION,
+        "",
+        "A `module:function` that returns the password for each new connection to a PostgreSQL store.",
+        example="module:function",
+        default_description="none: the password is in the URL or in libpq's files",
     ),
     Setting(
         "call_timeout",

@@ -58,9 +58,11 @@ def _copy_sqlite(url: str, file: Path, target: Path) -> None:
 def _dump_postgres(url: str, target: Path) -> None:
     """Back up Relet's schema with pg_dump, which must be at least as new as the server."""
     require_psycopg()
+    from psycopg import OperationalError
     from psycopg.conninfo import make_conninfo
 
     from relet.store.postgres.address import Address
+    from relet.store.postgres.failures import translate
     from relet.store.postgres.hosts import primary_of
 
     program = which("pg_dump")
@@ -70,7 +72,10 @@ def _dump_postgres(url: str, target: Path) -> None:
             "Install the PostgreSQL client tools and try again."
         )
     address = primary_of(Address.parse(url))
-    options, secrets = address.split_secrets()
+    try:
+        options, secrets = address.split_secrets()
+    except OperationalError as error:  # The password function has failed.
+        raise translate(error, address.shown, committing=False) from error
     env = {**os.environ, "PGPASSWORD": secrets.pop("password")} if "password" in secrets else {**os.environ}
     with TemporaryDirectory(prefix="relet-") as private_folder:
         # Pass secrets other than the password to pg_dump in a PostgreSQL service file.

@@ -26,6 +26,7 @@ def open_store(
     keys: str = "",
     *,
     listen_url: str = "",
+    max_connections: int = 0,
 ) -> Store:
     """Open a new connection to the store at `url`.
 
@@ -34,12 +35,12 @@ def open_store(
     `clock` replaces the clocks of a SQLite store in tests. `reconnect_window` limits how long calls wait for a server
     that has become unreachable, and may be shared by several connections. `folder` is the base for relative SQLite
     paths (default: the working directory). `keys` is the `keys` setting, which holds the encryption keys.
-    `listen_url` is the setting of that name, which only PostgreSQL uses.
+    `listen_url` and `max_connections` are the settings of those names, which only PostgreSQL uses.
 
     Raises SettingsError, StoreUnavailable or SchemaMismatch.
     """
     with open_transactions().opening():
-        store = _open_engine(url, clock, reconnect_window, folder, listen_url)
+        store = _open_engine(url, clock, reconnect_window, folder, listen_url, max_connections)
     if keys:
         try:
             store.use_keys(keys)
@@ -50,7 +51,12 @@ def open_store(
 
 
 def _open_engine(
-    url: str, clock: Clock | None, reconnect_window: ReconnectWindow | None, folder: Path | None, listen_url: str
+    url: str,
+    clock: Clock | None,
+    reconnect_window: ReconnectWindow | None,
+    folder: Path | None,
+    listen_url: str,
+    max_connections: int,
 ) -> Store:
     scheme = urlsplit(url).scheme
     if scheme in ("sqlite", "sqlite+stdlib"):
@@ -61,7 +67,7 @@ def _open_engine(
         require_psycopg()
         from relet.store.postgres.open import open_postgres
 
-        return open_postgres(url, reconnect_window, listen_url)
+        return open_postgres(url, reconnect_window, listen_url, max_connections)
     if is_cluster(url):
         from relet.store.cluster.open import open_cluster
 

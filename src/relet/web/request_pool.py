@@ -128,6 +128,7 @@ class RequestPool:
         try:
             if store is None:
                 store = self.app.open_store()
+                store.mark_as_spare()
                 if store.encryption is not None:
                     store.encryption.concealing = True
             yield store

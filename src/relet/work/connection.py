@@ -18,7 +18,7 @@ from relet.errors import (
 )
 from relet.formats.textsafe import describe
 from relet.runtime.events import Emitter
-from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
+from relet.store.connections.connectivity import Connectivity, mark_worker_thread
 from relet.store.port.store import Store
 from relet.work.claiming.actions import Failure
 
@@ -52,7 +52,7 @@ class WorkerConnection:
     def store(self) -> Store:
         """The database connection to use now, which is opened if necessary. Raises StoreError."""
         self._losses = self._connectivity.failure_count
-        fail_fast_in_this_thread()
+        mark_worker_thread()
         if self._borrowed is not None:
             return self._borrowed
         if self.opened is None:

@@ -39,7 +39,7 @@ from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Store
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.work.burst import Burst, BurstMonitor, BurstParts
-from relet.work.claiming.config import lease_process_config, session_info, worker_config
+from relet.work.claiming.config import lease_process_config, refuse_too_few_connections, session_info, worker_config
 from relet.work.claiming.consumer import Consumer
 from relet.work.consumer_thread import ConsumerThread
 from relet.work.context_manager import WorkerContextManager
@@ -163,6 +163,7 @@ class Worker(WorkerContextManager):
             raise UsageError("This worker has been started before. Create a new one with app.worker().")
         if self.settings.hold_lease_us and (message := refusal("hold_lease", "set it to 0 there")):
             raise SettingsError(message)
+        refuse_too_few_connections(self.settings, self._app.settings)
         check_tasks(self._app.tasks.values())
         check_references(self._app._declared_schedules)
         self._app._hooks.check(local_tasks(self._app.tasks).values())

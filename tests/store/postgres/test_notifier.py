@@ -168,7 +168,8 @@ def test_killed_workers_and_those_without_the_required_label_do_not_take_the_onl
     Sleeper(open_store(), name="plain")
     sleeper = Sleeper(open_store(), offers=("gpu",))
     killed.store.close()
-    listeners = "select count(*) from pg_locks l join pg_database d on d.oid = l.database where locktype = 'advisory' and datname = current_database()"
+    listeners = """select count(*) from pg_locks l join pg_database d on d.oid = l.database
+                   where l.locktype = 'advisory' and d.datname = current_database()"""
     until(lambda: raw.execute(listeners).fetchone() == (2,))
     producer = open_store()
 

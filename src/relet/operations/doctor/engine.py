@@ -11,10 +11,15 @@ from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, o
 from relet.operations.problems.store import read_nodes
 from relet.records.status import Finding
 from relet.runtime.clock import SECOND
+from relet.settings.setting import MIN_WORKER_CONNECTIONS
 from relet.store.schema import SchemaState
 
 MAX_SKEW_US = SECOND
 MIN_FREE_CONNECTIONS_FRACTION = 0.1
+WORKER_CONNECTIONS = 4
+"""What a busy worker opens besides one connection for each `ctx.transaction()`."""
+OTHER_CONNECTIONS = 5
+"""The least that workers should leave to the application, the dashboard and commands."""
 NOTIFICATION_QUEUE_FULL_PERCENT = 50
 """Relet stops waking idle workers with NOTIFY when PostgreSQL's notification queue is this full, in percent.
 
@@ -128,6 +133,7 @@ def check_postgres(context: DoctorInput) -> Findings:
             if nearly_full
             else ok("connections", message)
         )
+    yield from _check_connection_need(context)
     yield from _check_notifications(context)
     yield from _check_old_snapshot(context)
     if health.get("logical_replication"):
@@ -136,6 +142,33 @@ def check_postgres(context: DoctorInput) -> Findings:
             "logical replication covers Relet's tables, so daily partitions are neither created nor dropped",
             "old jobs are deleted row by row, which is slower; if the subscriber needs no jobs, publish only your tables",
         )
+
+
+def _check_connection_need(context: DoctorInput) -> Findings:
+    """Compare what the running workers may open with the limit of the role, or else of the server."""
+    health = context.health
+    role_limit = health.get("role_limit")
+    limit = min(filter(None, (role_limit, health.get("max_connections"))), default=0)
+    if not limit or (health.get("pooled") and limit != role_limit):
+        return
+    whose = "the role's or database's" if limit == role_limit else "the server's"
+    workers = context.snapshot.workers
+    slots = [worker.slots for worker in workers] or [context.settings.slots]
+    need = sum(context.settings.max_connections or WORKER_CONNECTIONS + count for count in slots)
+    subject = f"{len(workers)} workers" if len(workers) > 1 else "a worker"
+    message = f"{subject} may open {need} of {whose} {limit} connections"
+    if not context.settings.max_connections:
+        message += " if all jobs use ctx.transaction()"
+    if limit == role_limit:
+        message += f"; {health['role_connections']} are in use"
+    if need > limit - OTHER_CONNECTIONS:
+        share = (limit - OTHER_CONNECTIONS) // len(slots)
+        advice = "raise that limit, or use a connection pooler in transaction mode"
+        if share >= MIN_WORKER_CONNECTIONS:
+            advice = f"leave room for other processes with RELET_MAX_CONNECTIONS={share}, or {advice}"
+        yield note("connection limit", message, advice)
+    elif limit == role_limit:
+        yield ok("connection limit", message)
 
 
 def _check_pooler(context: DoctorInput) -> Findings:

@@ -33,7 +33,9 @@ class ConnectionPool:
 
     def take(self) -> Store:
         """Return an idle connection or a new one. A connection that broke while idle reconnects by itself."""
-        return self._pop_idle() or self._open_store()
+        store = self._pop_idle() or self._open_store()
+        store.mark_as_spare()
+        return store
 
     def put_back(self, store: Store) -> None:
         """Keep a connection for reuse, or close it if enough are idle."""

@@ -30,6 +30,7 @@ A limit is needed because the list is emptied only when it is read, and some pro
 """
 
 _FAIL_FAST: ContextVar[bool] = ContextVar("relet_prompt", default=False)
+IS_WORKER_THREAD: ContextVar[bool] = ContextVar("relet_worker_thread", default=False)
 
 
 def fail_fast_in_this_thread() -> None:
@@ -38,6 +39,12 @@ def fail_fast_in_this_thread() -> None:
     A worker's threads use this, because the worker must not be stuck in a call when its lease runs out.
     """
     _FAIL_FAST.set(True)
+
+
+def mark_worker_thread() -> None:
+    """Mark this thread as one of a worker's own, whose calls fail fast and go first at the limit of connections."""
+    _FAIL_FAST.set(True)
+    IS_WORKER_THREAD.set(True)
 
 
 class ReconnectWindow:

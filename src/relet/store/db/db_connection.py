@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from relet.errors import Contended, UsageError
+from relet.errors import Contended, StoreUnavailable, UsageError
 
 if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
@@ -158,6 +158,10 @@ class EventLoopDeadlock(SelfDeadlock):
 
     A later retry can succeed.
     """
+
+
+class NoFreeConnection(StoreUnavailable):
+    """A call has waited in vain for one of the connections that the setting `max_connections` allows."""
 
 
 class EnqueueGaveWay(BaseException):

@@ -67,7 +67,7 @@ class DatabaseIdentity:
 
         address = Address.parse(self._url)
         try:
-            own = read_identity(address.conninfo)
+            own = read_identity(address.current_conninfo())
         except psycopg.Error as error:
             raise StoreUnavailable(
                 f"The store {address.shown} cannot be reached, so Relet cannot check that your transaction belongs to "

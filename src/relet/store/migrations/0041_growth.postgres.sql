@@ -5,8 +5,7 @@ lock table relet.session in access exclusive mode;
 lock table relet.schedule in share mode;
 
 -- Finds the schedules that were last checked before the clock was set back.
-create index schedule_settled on relet.schedule (settled_until)
-    where paused_at is null and disabled_at is null;
+create index schedule_settled on relet.schedule (settled_until);
 
 -- Returns a hash of each name in a JSON array. A name is found much sooner among these than in the JSON text.
 create function relet.hash_names(names text) returns bigint[] language sql immutable

@@ -304,6 +304,10 @@ class Store(
         """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends."""
         ...
 
+    def mark_as_spare(self) -> None:
+        """Let the store close its connection to a server while it is idle. The next call connects again."""
+        ...
+
     def reset_for_reuse(self) -> bool:
         """Reset the connection after user code has run a transaction on it, so that the connection can be reused.
 

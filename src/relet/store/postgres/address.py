@@ -2,26 +2,30 @@
 
     postgresql://user:secret@one:5432,two:5432/database?schema=relet&pooler=1&sslmode=verify-full
 
-Relet reads two options. `schema` names the schema of its tables (default `relet`). `pooler` is 1 behind a
-transaction-mode pooler and 0 without one, and is detected on connect if it is absent. Everything else goes to libpq,
-which also reads its usual environment variables.
+Relet reads three options. `schema` names the schema of its tables (default `relet`). `pooler` is 1 behind a
+transaction-mode pooler and 0 without one, and is detected on connect if it is absent. Prisma's `pgbouncer=true` means
+the same as `pooler=1`. `password_function` carries the setting of that name. Everything else goes to libpq, which also
+reads its usual environment variables.
 """
 
 from __future__ import annotations
 
 import re
+import sys
+from pkgutil import resolve_name
 from urllib.parse import SplitResult, parse_qsl, quote, urlencode, urlsplit, urlunsplit
 
 import msgspec
-from psycopg import ProgrammingError
+from psycopg import OperationalError, ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import Conninfo
 
 from relet.errors import SettingsError
+from relet.formats.textsafe import describe
 from relet.runtime.clock import jitter
 
 _SCHEMA = re.compile(r"[a-z_][a-z0-9_]{0,50}")
-_RELET_OPTIONS = ("schema", "pooler")
+_RELET_OPTIONS = ("schema", "pooler", "pgbouncer", "password_function")
 _SECRET_OPTIONS = ("password", "sslpassword", "passfile", "sslkey", "oauth_client_secret")
 _POOLER = {"1": True, "0": False, "": None}
 _DEFAULTS = {
@@ -50,10 +54,17 @@ class Address(msgspec.Struct, frozen=True):
     pooler: bool | None = None
     listen: Address | None = None
     """The address of the PostgreSQL server itself, used for LISTEN if the main address is a connection pooler."""
+    password_function: str = ""
+
+    def current_conninfo(self) -> str:
+        """Return `conninfo` with the password that is valid now. Raises psycopg.Error or SettingsError."""
+        if not self.password_function:
+            return self.conninfo
+        return make_conninfo(self.conninfo, password=_call_password_function(self.password_function))
 
     def split_secrets(self) -> tuple[dict[str, str], dict[str, str]]:
         """Split `conninfo` into two dicts: the options that are safe to display, and the secrets."""
-        options = {key: str(value) for key, value in conninfo_to_dict(self.conninfo).items()}
+        options = {key: str(value) for key, value in conninfo_to_dict(self.current_conninfo()).items()}
         secrets = {key: options.pop(key) for key in _SECRET_OPTIONS if key in options}
         return options, secrets
 
@@ -94,7 +105,7 @@ class Address(msgspec.Struct, frozen=True):
         query = dict(parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True))
         shown = _without_secrets(url)
         schema = query.get("schema", "relet")
-        pooler = query.get("pooler", "")
+        pooler = query.get("pooler", "1" if query.get("pgbouncer") == "true" else "")
         if not _SCHEMA.fullmatch(schema):
             raise SettingsError(
                 f"Store URL {shown}: schema={schema!r} cannot be used. Use up to 50 lowercase letters, digits and "
@@ -120,7 +131,29 @@ class Address(msgspec.Struct, frozen=True):
             schema,
             _POOLER[pooler],
             cls.parse(listen_url) if listen_url else None,
+            query.get("password_function", ""),
         )
+
+
+def _call_password_function(name: str) -> str:
+    """Return the function's password. If the function fails, that counts as an outage, because a retry may succeed."""
+    if "" not in sys.path:  # Make the project's modules importable, even if this command has loaded no app.
+        sys.path.append("")
+    try:
+        function = resolve_name(name)
+    except Exception as error:
+        raise SettingsError(f"The password function {name} cannot be imported: {describe(error)}") from error
+    try:
+        password = function()
+    except Exception as error:  # noqa: BLE001  Only its type is shown, because its text may quote a secret.
+        failure = type(error).__name__
+    else:
+        if isinstance(password, str) and password:
+            return password
+        raise SettingsError(
+            f"The password function {name} must return a string that is not empty, and cannot be async."
+        )
+    raise OperationalError(f"the password function {name} raised {failure}")
 
 
 def _without_secrets(url: str) -> str:

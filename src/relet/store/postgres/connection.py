@@ -251,12 +251,17 @@ def connect(
     )
 
 
+def plain_connection(address: Address, **options: Any) -> DeadlineConnection:
+    """Open a connection without Relet's session settings. Raises psycopg.Error."""
+    return DeadlineConnection.connect(address.current_conninfo(), autocommit=True, prepare_threshold=None, **options)
+
+
 def _connect_in_time(address: Address) -> DeadlineConnection:
     """Open a connection, but give up when the current call's time is over.
 
     That takes a thread, because `connect_timeout` counts whole seconds, at least two, and leaves out the name lookup.
     """
-    open_connection = partial(DeadlineConnection.connect, address.conninfo, autocommit=True, prepare_threshold=None)
+    open_connection = partial(plain_connection, address)
     left_us = current_timer().left_us(REPLY_TIMEOUT_US)
     if left_us == REPLY_TIMEOUT_US:
         return open_connection()
@@ -273,9 +278,7 @@ def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineCon
 
     Raises psycopg.Error, also if the server is not of the `wanted` kind.
     """
-    connection = DeadlineConnection.connect(
-        address.conninfo, autocommit=True, prepare_threshold=None, target_session_attrs=wanted
-    )
+    connection = plain_connection(address, target_session_attrs=wanted)
     connection.deadline_us = PROBE_US
     return connection
 
@@ -340,7 +343,7 @@ def has_dedicated_session(address: Address, connection: DeadlineConnection) -> b
     Poolers do not report their mode, so this function sends a test notification. An idle connection receives it only if
     it has its own session.
     """
-    with suppress(psycopg.Error), closing(DeadlineConnection.connect(address.conninfo, autocommit=True)) as other:
+    with suppress(psycopg.Error), closing(plain_connection(address)) as other:
         # Wait only briefly, because a session-mode pooler may have no server connection left for a second client.
         other.deadline_us = _POOLER_TEST_US
         server_pid = _server_process(connection)

@@ -190,8 +190,8 @@ class PostgresDbConnection(ReconnectingConnection):
 
     cipher: Cipher | None = None
 
-    def __init__(self, address: Address, absence: ReconnectWindow | None = None) -> None:
-        super().__init__(address, absence)
+    def __init__(self, address: Address, absence: ReconnectWindow | None = None, max_connections: int = 0) -> None:
+        super().__init__(address, absence, max_connections)
         self._statements = statements(address.schema)
         self._commit = self._statements["standby_await"].sql + b"; commit"
         self._read_deadline: int | None = None
@@ -220,7 +220,7 @@ class PostgresDbConnection(ReconnectingConnection):
 
     @contextmanager
     def long_transaction(self, settings_sql: str = "") -> Generator[PostgresTx]:
-        with self.write(settings_sql) as tx:
+        with self.in_use(by_user_code=True), self.write(settings_sql) as tx:
             outer, self._open_tx_wire = self._open_tx_wire, tx.wire
             try:
                 yield tx
@@ -265,7 +265,7 @@ class PostgresDbConnection(ReconnectingConnection):
 
     @contextmanager
     def _autocommit(self, *, writes: bool) -> Generator[PostgresTx]:
-        with self.translating_errors():
+        with self.in_use(), self.translating_errors():
             wire = self.ready(writes=writes)
             if self._set_session_timeouts(wire):
                 self.committing = writes
@@ -290,7 +290,7 @@ class PostgresDbConnection(ReconnectingConnection):
             with self._savepoint(self._open_tx_wire, timeout_sql) as tx:
                 yield tx
             return
-        with self.translating_errors():
+        with self.in_use(), self.translating_errors():
             wire = self._begin_or_reconnect(begin, timeout_sql, writes=writes)
             try:
                 yield PostgresTx(wire, self._statements, self.cipher)

@@ -33,6 +33,7 @@ class PostgresInsights(RelationalInsights):
         """Return facts about the server for `relet doctor`.
 
         The keys are `engine`, `version`, `durable`, `durability`, `size_bytes`, `connections`, `max_connections`,
+        `role_limit` and `role_connections` (the role's own limit or None, and its use of it),
         `oldest_transaction_us`, `missing_privileges`, `pooled`, `listen` (whether notifications reach this connection),
         `notifications_percent` (how full the server's notification queue is), `logical_replication` (whether it covers
         the jobs) and `has_alembic` (whether Alembic's version table is in the same database). For a pooler,
@@ -40,6 +41,8 @@ class PostgresInsights(RelationalInsights):
         """
         can_listen = self._receives_notifications()
         with self._postgres.read() as tx:
+            keeps_statements = tx.wire.keeps_statements
+            role_limit, role_connections = tx.all("engine_role_limit")[0]
             version, commit, fsync, size, max_connections, connections, oldest_us, queue_percent = tx.all(
                 "engine_facts"
             )[0]
@@ -56,10 +59,12 @@ class PostgresInsights(RelationalInsights):
             "size_bytes": size,
             "connections": connections,
             "max_connections": max_connections,
+            "role_limit": role_limit,
+            "role_connections": role_connections,
             "oldest_transaction_us": oldest_us,
             "missing_privileges": missing_privileges,
             "pooled": self._postgres.pooled,
-            "keeps_statements": self._postgres.wire.keeps_statements,
+            "keeps_statements": keeps_statements,
             "has_listen_url": self._postgres.address.listen is not None,
             "listen": can_listen,
             "notifications_percent": queue_percent,

@@ -14,14 +14,17 @@ from relet.store.postgres.migrate import migrate, verify
 from relet.store.postgres.store import PostgresStore
 
 
-def open_postgres(url: str, reconnect_window: ReconnectWindow | None = None, listen_url: str = "") -> PostgresStore:
+def open_postgres(
+    url: str, reconnect_window: ReconnectWindow | None = None, listen_url: str = "", max_connections: int = 0
+) -> PostgresStore:
     """Connect and check the schema. Raises SettingsError, StoreUnavailable or SchemaMismatch (run `relet migrate`)."""
-    db = PostgresDbConnection(Address.parse(url, listen_url), reconnect_window)
+    db = PostgresDbConnection(Address.parse(url, listen_url), reconnect_window, max_connections)
     try:
-        db.ready(writes=False)  # Connect without retries, so that an unreachable server fails fast.
-        retry_after_disconnect(SystemClock(), verify, db)
+        with db.in_use():
+            db.ready(writes=False)  # Connect without retries, so that an unreachable server fails fast.
+            retry_after_disconnect(SystemClock(), verify, db)
     except BaseException:
-        db.close()
+        db.release()
         raise
     return PostgresStore(db)
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection
-from contextlib import suppress
+from collections.abc import Collection, Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import Self
 
 import psycopg
 from psycopg import Notify
@@ -13,7 +14,7 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import TransactionStatus
 
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
-from relet.store.connections.connectivity import ReconnectWindow
+from relet.store.connections.connectivity import IS_WORKER_THREAD, ReconnectWindow
 from relet.store.db.call_timer import current_timer
 from relet.store.port.values import Notification
 from relet.store.postgres.address import Address
@@ -24,6 +25,7 @@ from relet.store.postgres.connection import (
     has_dedicated_session,
     reset_session,
 )
+from relet.store.postgres.connection_limit import ConnectionLimit, Use, connection_limit
 from relet.store.postgres.failures import translate
 from relet.store.postgres.hosts import UNKNOWN, Hosts, hosts_of, restart_leases, timeline_of
 from relet.store.postgres.listener import DirectListener
@@ -45,15 +47,25 @@ OWN_CHANNEL_LOCK = 1919249510
 
 _NAMED_LANE = re.compile(r"(now|backup) (-?[0-9]{1,10}) (.+)")
 _CLOCK = SystemClock()
+_ALREADY_IN_USE = nullcontext()
 
 
 class ReconnectingConnection:
     """Holds one connection to the primary and replaces it when necessary. Only one thread may use it at a time.
 
-    `reconnect_window` limits how long it waits for a server that has become unreachable.
+    `reconnect_window` limits how long it waits for a server that has become unreachable. `max_connections` is the
+    setting of that name. If that is set or the object is a spare one, it may lose its connection whenever it is idle.
     """
 
-    def __init__(self, address: Address, reconnect_window: ReconnectWindow | None = None) -> None:
+    def __init__(
+        self, address: Address, reconnect_window: ReconnectWindow | None = None, max_connections: int = 0
+    ) -> None:
+        self.max_connections = max_connections
+        self.use: Use | None = None
+        self.last_use: Use | None = None
+        self.idle_since = self.listeners = 0
+        self.is_spare = False
+        self._has_run_user_code = False
         self.url = address.shown
         self.address = address
         self.pooled = False
@@ -91,6 +103,46 @@ class ReconnectingConnection:
         """The open connection, or None. A forked child has none, because it must not use its parent's."""
         wire = self._wire
         return wire if wire is not None and self._pid == os.getpid() and not wire.connection.closed else None
+
+    @property
+    def _limit(self) -> ConnectionLimit:
+        return connection_limit(self.address, self.max_connections)
+
+    def in_use(self, *, by_user_code: bool = False) -> AbstractContextManager[None]:
+        """Wait for a turn within the process's limit, and keep the connection during the block. Raises StoreError."""
+        if self.use is None and (self.max_connections or self.is_spare):
+            return self._take_turn("transaction" if by_user_code else "worker" if IS_WORKER_THREAD.get() else "call")
+        return _ALREADY_IN_USE
+
+    @contextmanager
+    def _take_turn(self, use: Use) -> Generator[None]:
+        limit = self._limit
+        has_taken_over = limit.begin(self, use)
+        try:
+            if has_taken_over and self._has_run_user_code and not self._reset():
+                self.close()
+            yield
+        finally:
+            self._has_run_user_code |= use == "transaction"
+            limit.end(self)
+
+    def take_connection_of(self, other: Self) -> None:
+        """Move the connection of an idle object to this one."""
+        wire = self._wire = other.connected
+        assert wire is not None
+        other._wire = None
+        self.pooled = other.pooled
+        self._pid = other._pid
+        self._hosts = other._hosts
+        self._server = other._server
+        self._timeline = other._timeline
+        self._timeline_checked_at = other._timeline_checked_at
+        self._is_terminating = other._is_terminating
+        self._has_run_user_code = other._has_run_user_code
+        wire.connection.remove_notify_handler(other._on_notify)
+        wire.connection.remove_notice_handler(other._on_notice)
+        wire.connection.add_notify_handler(self._on_notify)
+        wire.connection.add_notice_handler(self._on_notice)
 
     def ready(self, *, writes: bool) -> Wire:
         """Return a usable connection for a new transaction. Raises StoreError.
@@ -159,7 +211,10 @@ class ReconnectingConnection:
                 opened = self._open()
                 break
             except psycopg.Error as error:
-                if not wait_for_server or self._reconnect_window.left_us() <= 0 or _CLOCK.steady() > give_up_at:
+                # libpq gives no error code for a refusal, so any failure may mean that the server is full.
+                has_made_room = self._limit.record_refusal()
+                may_wait = wait_for_server and (has_made_room or self._reconnect_window.left_us() > 0)
+                if not may_wait or _CLOCK.steady() > give_up_at:
                     raise translate(error, self.url, committing=False) from error
             pause(self._rng.uniform(*RECONNECT_PAUSE_US))
         self._reconnect_window.end()
@@ -205,7 +260,11 @@ class ReconnectingConnection:
         Behind a connection pooler, a second connection to `listen_url` is used if that is set. Otherwise listening is
         not possible through a pooler in transaction mode.
         """
-        self._listening = self._listen(self.wire)
+        with self.in_use():
+            wire = self.wire
+            connections = 2 if self.pooled and self.address.listen is not None else 1
+            self._listening = self._limit.allow_listening(self, connections) and self._listen(wire)
+            self.listeners = connections if self._listening else 0
         return self._listening
 
     @property
@@ -320,6 +379,16 @@ class ReconnectingConnection:
           back to the pooler.
         - Behind any other pooler, or if the mode is unknown, the connection must be closed.
         """
+        limit = self._limit
+        if not limit.keep_connection(self):
+            return True
+        try:
+            return self._reset()
+        finally:
+            limit.end(self)
+
+    def _reset(self) -> bool:
+        self._has_run_user_code = False
         wire = self.connected
         if wire is None or self._listening or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:
             return False
@@ -342,3 +411,9 @@ class ReconnectingConnection:
         if self._wire is not None and self._pid == os.getpid():
             self._wire.connection.close()
         self._wire = None
+        self._has_run_user_code = False
+
+    def release(self) -> None:
+        """Close the connection on behalf of this object's owner."""
+        self._listening = False
+        self._limit.forget(self)

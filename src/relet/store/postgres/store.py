@@ -106,7 +106,7 @@ class PostgresStore(RelationalStore):
         return self._db
 
     def close(self) -> None:
-        super().close()
+        self._db.release()
         self._turn_runner.close()
         if self._notifier is not None:
             self._notifier.close()
@@ -186,6 +186,9 @@ class PostgresStore(RelationalStore):
 
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return PostgresEffects(self._db, session_id, self)
+
+    def mark_as_spare(self) -> None:
+        self._db.is_spare = True
 
     def reset_for_reuse(self) -> bool:
         return self._db.reset_for_reuse()

@@ -444,7 +444,8 @@ class TurnRunner:
         Without it, everything runs on the main connection, which is only slower.
         """
         now = self._clock.steady()
-        if self._first.in_long_transaction or now - self._failed_at < SECOND_CONNECTION_IDLE_US:
+        first = self._first
+        if first.in_long_transaction or first.max_connections or now - self._failed_at < SECOND_CONNECTION_IDLE_US:
             return False
         self._second.cipher = self._first.cipher
         self._used_at = now

@@ -233,6 +233,9 @@ class RelationalStore(
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return RelationalEffects(self._db, session_id, self)
 
+    def mark_as_spare(self) -> None:
+        """Do nothing. An idle connection to a file costs nothing that another process needs."""
+
     def reset_for_reuse(self) -> bool:
         """Reset the connection for its next user, and return whether it can be reused.
 

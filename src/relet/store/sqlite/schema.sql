@@ -594,8 +594,7 @@ create index relet_schedule_untold on relet_schedule (name) where untold = 1;
 create index relet_schedule_trial on relet_schedule (next_at)
     where next_at is not null and paused_at is null and disabled_by = 'relet';
 -- Finds the schedules that were last checked before the clock was set back.
-create index relet_schedule_settled on relet_schedule (settled_until)
-    where paused_at is null and disabled_at is null;
+create index relet_schedule_settled on relet_schedule (settled_until);
 
 -- The result of one due time, recorded once for all workers: the job that was created, or the reason why none was.
 create table relet_firing (

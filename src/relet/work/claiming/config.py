@@ -7,11 +7,14 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
+from relet.errors import SettingsError
 from relet.job.chunk import ChunkSpec
 from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings
+from relet.settings.setting import MIN_WORKER_CONNECTIONS
+from relet.store.open import is_postgres
 from relet.store.port.values import SessionInfo, SessionTasks
 from relet.work.registry import Registry, fingerprints_of, timeouts_of
 from relet.work.system.host import host_name
@@ -146,6 +149,24 @@ def worker_config(
         is_burst,
         frozenset(queues_counting_calls),
     )
+
+
+def refuse_too_few_connections(settings: Settings, of_app: Settings) -> None:
+    """Raise SettingsError if a worker with these settings could not get the connections that it needs."""
+    for name in ("max_connections", "password_function"):
+        if getattr(settings, name) != getattr(of_app, name):
+            raise SettingsError(
+                f"{name} applies to the whole process, so it cannot be set for one worker. The worker was not started. "
+                f"Set RELET_{name.upper()} instead."
+            )
+    needed = MIN_WORKER_CONNECTIONS + bool(settings.listen_url)
+    if is_postgres(settings.url) and 0 < (settings.max_connections or 0) < needed:
+        raise SettingsError(
+            f"max_connections: {settings.max_connections} (set by {settings.source('max_connections')}) is too low for "
+            f"a worker, which needs one connection each for claims, its heartbeat, short calls and transactions"
+            f"{', and one for listen_url' if settings.listen_url else ''}. The worker was not started. Set it to at "
+            f"least {needed}."
+        )
 
 
 def lease_process_config(settings: Settings) -> LeaseProcessConfig:

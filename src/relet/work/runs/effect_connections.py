@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from relet.errors import StoreError
 from relet.job.settlement import Settle, SettleAnswer
+from relet.store.db.db_connection import NoFreeConnection
 from relet.store.port.store import EffectsTransaction, Store
 from relet.store.port.values import JobUpdates
 
@@ -32,9 +33,12 @@ class EffectConnections:
     def begin(self, session_id: bytes) -> EffectsTransaction:
         """Open a transaction on a dedicated connection. Raises StoreError."""
         while (idle := self._pop_idle()) is not None:
-            # An idle connection may have died. Try the next one instead of failing the task.
-            with suppress(StoreError):
+            try:
                 return self._begin_on(idle, session_id)
+            except NoFreeConnection:
+                raise
+            except StoreError:  # An idle connection may have died. Try the next one instead of failing the task.
+                continue
         return self._begin_on(self._open_store(), session_id)
 
     def _pop_idle(self) -> Store | None:
@@ -45,6 +49,7 @@ class EffectConnections:
         return None
 
     def _begin_on(self, store: Store, session_id: bytes) -> EffectsTransaction:
+        store.mark_as_spare()
         try:
             return _PooledEffects(store.begin_effects(session_id), store, self._release)
         except BaseException:

@@ -10,6 +10,18 @@ select current_setting('server_version'), current_setting('synchronous_commit'),
         from pg_stat_activity a where a.datname = current_database() and a.pid <> pg_backend_pid()),
        (pg_notification_queue_usage() * 100)::int8;
 
+-- name: engine_role_limit
+-- Return the lower of the connection limits of the role and the database, and how many connections count against it.
+-- Both are null if there is no limit. A superuser has none.
+select l.most::int8, l.used from (values (1)) one left join (
+    select r.rolconnlimit as most, (select count(*) from pg_stat_activity a where a.usename = r.rolname) as used
+    from pg_roles r where r.rolname = session_user and r.rolconnlimit >= 0 and not r.rolsuper
+    union all
+    select d.datconnlimit, (select count(*) from pg_stat_activity a where a.datid = d.oid and a.usesysid is not null)
+    from pg_database d join pg_roles r on r.rolname = session_user
+    where d.datname = current_database() and d.datconnlimit >= 0 and not r.rolsuper
+    order by 1 limit 1) l on true;
+
 -- name: engine_lacks
 -- Return the table privileges that the current role lacks. Partitions are left out, because they are accessed through
 -- their parent table.
