@@ -1,10 +1,13 @@
 """The jobs that Celery's messages become, and the result backend. No worker runs here."""
 
+import json
+from base64 import b64encode
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import psycopg
 import pytest
+from celery.exceptions import TimeoutError as CeleryTimeoutError
 from kombu.common import Broadcast
 from starlette.testclient import TestClient
 
@@ -136,6 +139,41 @@ def test_chord_counts_a_repeated_member_once(shop):
         backend.on_chord_part_return(member, "SUCCESS", index)
 
     assert [job.args for job in shop.relet.jobs.list()] == [{"numbers": [0, 1]}]
+
+
+def test_chord_includes_the_members_that_an_earlier_release_has_ended(shop, monkeypatch):
+    monkeypatch.setattr("relet.store.jobs.adapters.MIN_COUNTED_AT_ONCE", 2)
+    backend = shop.celery.backend
+    backend.set_chord_size("group", 7)
+
+    def end_as_earlier_release(index):
+        member = b64encode(json.dumps([index, f"member-{index}", "SUCCESS", index]).encode()).decode()
+        shop.celery.relet_adapter.bridge.put("celery-chord-ended-group", member, field=f"member-{index}")
+
+    for earlier, index in ((0, 1), (1, 2), (3, 0), (2, 4), (5, 6), (5, 6)):
+        end_as_earlier_release(earlier)
+        member = SimpleNamespace(id=f"member-{index}", group="group", group_index=index, chord=shop.tasks.total.s())
+        backend.on_chord_part_return(member, "SUCCESS", index)
+
+    assert [job.args for job in shop.relet.jobs.list()] == [{"numbers": list(range(7))}]
+
+
+def test_later_state_replaces_any_state_but_a_success(shop):
+    backend = shop.celery.backend
+    seen = []
+
+    for state in ("STARTED", "SUCCESS", "STARTED"):
+        for task_id in ("one", "other"):  # In turns, so that each write is first tried as its task's first.
+            backend.store_result(task_id, state.lower(), state)
+        seen.append(backend.get_result("one"))
+
+    assert seen == ["started", "success", "success"]
+
+
+@pytest.mark.parametrize("timeout", [0.0001, 0.01])
+def test_wait_for_a_result_times_out(shop, timeout):
+    with pytest.raises(CeleryTimeoutError):
+        shop.celery.AsyncResult("unknown").get(timeout)
 
 
 @pytest.mark.parametrize(("given", "rate"), [("10/m", "10/min"), (5, "5/s"), ("0.5/s", "1/2s")])

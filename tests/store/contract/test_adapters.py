@@ -5,7 +5,14 @@ from functools import partial
 from relet.job.job import Options
 from relet.job.state import State
 from relet.runtime.clock import HOUR
-from relet.store.jobs.adapters import count_fields, delete_values, put_value, take_lock
+from relet.store.jobs.adapters import (
+    MIN_COUNTED_AT_ONCE,
+    count_fields,
+    counter_key,
+    delete_values,
+    put_value,
+    take_lock,
+)
 from tests.store.helpers import Worker, news, put, put_new
 
 
@@ -53,13 +60,36 @@ def test_cancel_unless_running_leaves_no_request_for_a_running_job(store):
 def test_values_are_replaced_expire_and_are_deleted(store):
     for field, value, keep_us in (("a", "old", HOUR), ("a", "new", HOUR), ("b", "expired", 0)):
         store.write_values(partial(put_value, "key", field, value, keep_us))
-    assert store.write_values(partial(count_fields, ["key", "other"])) == [1, 0]
     assert store.prune_adapter_rows(1)
     assert store.read_values(["key", "other"]) == [("key", "new")]
 
     store.write_values(partial(delete_values, ["key"]))
 
     assert store.read_values(["key"]) == []
+
+
+def test_only_the_first_value_of_a_key_is_added(store):
+    assert [store.add_value("key", value, HOUR) for value in ("first", "second")] == [True, False]
+    assert store.read_values(["key"]) == [("key", "first")]
+
+
+def test_each_field_is_counted_once_before_and_after_it_joins_the_counter(store):
+    key = "celery-chord-ended-group"
+
+    def count_after_writing(fields):
+        for field in fields:
+            store.put_value(key, str(field), "", HOUR)
+        return store.write_values(partial(count_fields, [key, "celery-chord-other"], HOUR))
+
+    assert count_after_writing([0, 1, 0]) == [2, 0]
+    for total in (MIN_COUNTED_AT_ONCE, 2 * MIN_COUNTED_AT_ONCE):
+        assert count_after_writing(range(total - MIN_COUNTED_AT_ONCE, total)) == [total, 0]
+        assert count_after_writing([0, total - 1]) == [total, 0]
+
+    store.write_values(partial(delete_values, [key]))
+    assert count_after_writing([]) == [2 * MIN_COUNTED_AT_ONCE, 0], "the fields were not read again"
+    store.write_values(partial(delete_values, [counter_key(key)]))
+    assert count_after_writing([]) == [0, 0]
 
 
 def test_lock_has_one_owner_until_it_expires(store):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
@@ -11,11 +13,28 @@ from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.formats.envelope import require_decrypted
 from relet.introspection.celery import backends, exceptions, results, states
 from relet.job.steps import FOREVER_US
-from relet.runtime.clock import SECOND
-from relet.store.jobs.adapters import count_fields, take_lock
+from relet.runtime.clock import MS, SECOND, pause
+from relet.store.jobs.adapters import count_fields, counter_key, take_lock
 
 POLL_SECONDS = 0.05
+SHORTEST_PAUSE_US = MS
 LAST_POSITION = 2**31
+
+
+@dataclass
+class _FirstWrite:
+    """A write of a task's state that assumes that the task has none yet."""
+
+    key: bytes
+    is_refused: bool = False
+
+
+_FIRST_WRITE: ContextVar[_FirstWrite] = ContextVar("relet_celery_first_write")
+
+
+def _first_write_of(key: bytes) -> _FirstWrite | None:
+    first = _FIRST_WRITE.get(None)
+    return first if first and first.key == key else None
 
 
 class Backend(backends.KeyValueStoreBackend):
@@ -26,6 +45,7 @@ class Backend(backends.KeyValueStoreBackend):
     supports_autoexpire = True
     is_failing_chord = False
     """True while Celery revokes the body of a failed chord. Each thread has its own backend."""
+    _last_stored_key: bytes | None = None
 
     @property
     def _bridge(self) -> Bridge:
@@ -34,8 +54,26 @@ class Backend(backends.KeyValueStoreBackend):
     def as_uri(self, include_password: bool = False) -> str:  # noqa: ARG002  Celery's signature
         return "relet://"
 
+    def store_result(self, task_id: str, result: Any, state: str, *args: Any, **options: Any) -> Any:
+        """Store a task's state. Its first one takes a single statement.
+
+        Celery reads the old state first, so as not to overwrite a success. There is usually none, so its code first runs
+        on that assumption, and runs again if the write has proved it wrong.
+        """
+        store = partial(backends.KeyValueStoreBackend.store_result, self, task_id, result, state, *args, **options)
+        first = _FirstWrite(cast("Any", self).get_key_for_task(task_id))
+        if first.key == self._last_stored_key:
+            return store()
+        self._last_stored_key = first.key
+        token = _FIRST_WRITE.set(first)
+        try:
+            stored = store()
+        finally:
+            _FIRST_WRITE.reset(token)
+        return store() if first.is_refused else stored
+
     def get(self, key: bytes) -> bytes | None:
-        return self.mget([key])[0]
+        return None if _first_write_of(key) else self.mget([key])[0]
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         names = [key.decode() for key in keys]
@@ -43,7 +81,11 @@ class Backend(backends.KeyValueStoreBackend):
         return [_from_text(found[name]) if name in found else None for name in names]
 
     def set(self, key: bytes, value: str | bytes) -> None:
-        self._bridge.put(key.decode(), _to_text(value), round(self.expires * SECOND) if self.expires else FOREVER_US)
+        keep_us = round(self.expires * SECOND) if self.expires else FOREVER_US
+        if first := _first_write_of(key):
+            first.is_refused = not self._bridge.try_add(key.decode(), _to_text(value), keep_us)
+        else:
+            self._bridge.put(key.decode(), _to_text(value), keep_us)
 
     def delete(self, key: bytes) -> None:
         self._bridge.delete(key.decode())
@@ -66,6 +108,31 @@ class Backend(backends.KeyValueStoreBackend):
             return backends.KeyValueStoreBackend.wait_for_pending(self, result, on_interval=poll, **options)
         finally:
             poll()
+
+    def wait_for(
+        self,
+        task_id: str,
+        timeout: float | None = None,
+        interval: float = 0.5,
+        no_ack: bool = True,
+        on_interval: Callable[[], object] | None = None,
+    ) -> Any:
+        """Poll for a result, at first with pauses of a quarter of the time waited, and then at Celery's interval."""
+        clock = self._bridge.app._real_clock
+        began = clock.steady()
+        waited_us = 0
+        while (pause_us := max(SHORTEST_PAUSE_US, waited_us // 4)) < interval * SECOND:
+            if timeout is not None and waited_us + pause_us >= timeout * SECOND:
+                break
+            if (meta := cast("Any", self).get_task_meta(task_id))["status"] in states.READY_STATES:
+                return meta
+            if on_interval:
+                on_interval()
+            pause(pause_us)
+            waited_us = clock.steady() - began
+        # Before Celery 5.7, a timeout of zero means none.
+        left = timeout and max(timeout - waited_us / SECOND, 1 / SECOND)
+        return backends.KeyValueStoreBackend.wait_for(self, task_id, left, interval, no_ack, on_interval)
 
     def chord_error_from_stack(self, callback: Any, exc: Exception | None = None) -> Any:
         self.is_failing_chord = True
@@ -105,12 +172,15 @@ class Backend(backends.KeyValueStoreBackend):
 
     def _members_if_complete(self, group: str) -> list[Any] | None:
         bridge = self._bridge
-        if (size := bridge.get(_chord_key(group, "size"))) is None:
-            return None
-        ended, added = bridge.write(partial(count_fields, [_chord_key(group, "ended"), _chord_key(group, "added")]))
-        if ended < int(size) + added:
+        size = bridge.get(_chord_key(group, "size"))
+        # The member has been committed before this count, so of two members that end together, one sees both.
+        # Celery sets the size only before it sends the last member. Counting until then keeps the counter up to date.
+        ended, added = bridge.write(partial(count_fields, _counted_keys(group), 2 * KEEP_US))
+        if size is None or ended < int(size) + added:
             return None
         rows = bridge.read(lambda store: store.read_values([_chord_key(group, "ended")]))
+        if len(rows) < int(size) + added:  # Members have expired, or the chord has just been continued.
+            return None
         members = [cast("Any", self).decode(_from_text(text)) for _, text in rows]
         return sorted(members, key=lambda member: member[0]) or None
 
@@ -121,7 +191,8 @@ class Backend(backends.KeyValueStoreBackend):
             failure = error if isinstance(error, exceptions.ChordError) else exceptions.ChordError(repr(error))
             self.chord_error_from_stack(body, failure)
         else:
-            self._bridge.delete(*(_chord_key(group, part) for part in ("size", "ended", "added")))
+            keys = _counted_keys(group)
+            self._bridge.delete(_chord_key(group, "size"), *keys, *map(counter_key, keys))
 
     def _chord_results(self, group: str, members: Sequence[Any]) -> list[Any]:
         base = cast("Any", self)
@@ -137,6 +208,10 @@ class Backend(backends.KeyValueStoreBackend):
 
 def _chord_key(group: str, part: str) -> str:
     return f"celery-chord-{part}-{group}"
+
+
+def _counted_keys(group: str) -> list[str]:
+    return [_chord_key(group, "ended"), _chord_key(group, "added")]
 
 
 def _to_text(value: str | bytes) -> str:

@@ -147,7 +147,14 @@ class Bridge:
 
     def put(self, key: str, value: str, keep_us: int = KEEP_US, field: str = "") -> None:
         """Store a value until `keep_us` has passed."""
-        self.write(partial(put_value, key, field, value, keep_us))
+        if self.blocking_transaction() is None:
+            self.change(lambda store: store.put_value(key, field, value, keep_us))
+        else:
+            self.write(partial(put_value, key, field, value, keep_us))
+
+    def try_add(self, key: str, value: str, keep_us: int) -> bool:
+        """Store the first value of a key. Return False if the key may have one, in which case nothing is changed."""
+        return self.blocking_transaction() is None and self.change(lambda store: store.add_value(key, value, keep_us))
 
     def delete(self, *keys: str) -> None:
         """Delete stored values."""

@@ -92,6 +92,10 @@ class DbConnection(Protocol):
         """Open a read-only transaction whose statements all see one snapshot."""
         ...
 
+    def single_write(self) -> AbstractContextManager[Tx]:
+        """Open a context for exactly one write statement, which is committed in the same round trip."""
+        ...
+
     def single_read(self) -> AbstractContextManager[Tx]:
         """Open a context for exactly one read statement, which takes only one round trip."""
         ...

@@ -143,7 +143,7 @@ TABLES = (
     Table("delivery", "id", SecretColumn("body", "delivery_body"), _DETAILS),
     Table("delivery_attempt", "delivery_id n", SecretColumn("answer", "delivery_tried")),
     Table("alert_channel", "name", SecretColumn("destination", "alert_channel_put")),
-    Table("adapter_value", "key field", SecretColumn("value", "adapter_value_put")),
+    Table("adapter_value", "key field", SecretColumn("value", "adapter_value_put adapter_value_add")),
     Table("once", "scope key", SecretColumn("answer", "once_end")),
     Table(
         "audit",

@@ -16,16 +16,39 @@ from relet.store.jobs.control import find_and_cancel
 
 T = TypeVar("T")
 
+MIN_COUNTED_AT_ONCE = 50
+MAX_COUNTED_AT_ONCE = 20_000
+"""The bounds for the number of fields that one transaction adds to their key's counter."""
+
 
 def put_value(key: str, field: str, value: str, keep_us: int) -> SqlScript[None]:
     """Set one field of a key. It expires after `keep_us`."""
     yield SqlStep("adapter_value_put", [{"key": key, "field": field, "value": value, "keep_us": keep_us}])
 
 
-def count_fields(keys: Sequence[str]) -> SqlScript[list[int]]:
-    """Return the number of unexpired fields of each key."""
-    rows = yield SqlStep("adapter_value_count", [{"key": key} for key in keys], fetch=True)
-    return [count for (count,) in rows]
+def count_fields(keys: Sequence[str], keep_us: int) -> SqlScript[list[int]]:
+    """Return the number of fields of each key, at a cost that does not grow with it. Expired fields may be included.
+
+    This works only for the keys of Celery's chords, which have an index for it. Fields are added to a counter here, and
+    not when they are written, because workers of earlier releases write them too. The counter expires after `keep_us`.
+    """
+    counters = [{"key": key, "counter": counter_key(key)} for key in keys]
+    rows = yield SqlStep("adapter_value_count", counters, fetch=True)
+    for key, (_, uncounted) in zip(keys, rows, strict=True):
+        if uncounted >= MIN_COUNTED_AT_ONCE:
+            yield from _add_to_counter(key, keep_us)
+    return [counted + uncounted for counted, uncounted in rows]
+
+
+def _add_to_counter(key: str, keep_us: int) -> SqlScript[None]:
+    marked = yield SqlStep("adapter_value_mark_counted", [{"key": key, "limit": MAX_COUNTED_AT_ONCE}], fetch=True)
+    if marked:
+        yield SqlStep("adapter_counter_add", [{"counter": counter_key(key), "units": len(marked), "keep_us": keep_us}])
+
+
+def counter_key(key: str) -> str:
+    """Return the key of the counter that `count_fields` keeps for a key. Delete the two together."""
+    return f"count-of-{key}"
 
 
 def delete_values(keys: Sequence[str]) -> SqlScript[None]:
@@ -72,6 +95,16 @@ class AdapterMethods(StoreMethods):
     def write_values(self, script: Callable[[], SqlScript[T]]) -> T:
         with self._db.write() as tx:
             return run_script(tx, script())
+
+    @retry_transient
+    def put_value(self, key: str, field: str, value: str, keep_us: int) -> None:
+        with self._db.single_write() as tx:
+            run_script(tx, put_value(key, field, value, keep_us))
+
+    @retry_transient
+    def add_value(self, key: str, value: str, keep_us: int) -> bool:
+        with self._db.single_write() as tx:
+            return tx.run("adapter_value_add", key=key, value=value, keep_us=keep_us) > 0
 
     @retry_transient
     def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:

@@ -15,6 +15,14 @@ class AdapterPort(Protocol):
         """Run a script of `relet.store.jobs.adapters` in a transaction, and return its result."""
         ...
 
+    def put_value(self, key: str, field: str, value: str, keep_us: int) -> None:
+        """Set one field of a key, in one round trip. It expires after `keep_us`."""
+        ...
+
+    def add_value(self, key: str, value: str, keep_us: int) -> bool:
+        """Store a value in one round trip, unless its key has one, even an expired one. Return whether it was stored."""
+        ...
+
     def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:
         """Return the key and the value of each unexpired field of these keys."""
         ...

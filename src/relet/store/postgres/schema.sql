@@ -409,9 +409,13 @@ create table relet.adapter_value (
     value text not null,                -- It may be encrypted.
     owner text,                         -- Set if the row is a lock.
     expires_at bigint not null,
+    counted bigint,                     -- In a key's counter, its total. In a field, 1 once that total includes it.
     primary key (key, field)
 );
 create index adapter_value_expiry on relet.adapter_value (expires_at);
+-- The members of Celery's chords that no counter includes yet. The expression keeps queries off the primary key.
+create index adapter_value_uncounted on relet.adapter_value ((key || ''))
+where counted is null and field <> '' and substr(key, 1, 13) = 'celery-chord-';
 
 
 -- ---------------------------------------------------------------------------------------------------------------------

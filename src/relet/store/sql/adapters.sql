@@ -34,12 +34,33 @@ delete from relet.end_notice where job_id in (
 insert into relet.adapter_value (key, field, value, expires_at) values (:key, :field, :value, relet.now_us() + :keep_us)
 on conflict (key, field) do update set value = excluded.value, expires_at = excluded.expires_at;
 
+-- name: adapter_value_add
+insert into relet.adapter_value (key, field, value, expires_at) values (:key, '', :value, relet.now_us() + :keep_us)
+on conflict (key, field) do nothing;
+
 -- name: adapter_values
 -- The subtraction keeps the planner from using the index of expiry times.
 select v.key, v.value from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;
 
 -- name: adapter_value_count
-select count(*) from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;
+-- Return the total in a key's counter, and the number of fields that it does not include. One snapshot sees both.
+select coalesce((select c.counted from relet.adapter_value c where c.key = :counter and c.field = ''), 0),
+    (select count(*) from relet.adapter_value v where v.key || '' = :key and relet.is_uncounted_field());
+
+-- name: is_uncounted_field
+-- The condition of the index `adapter_value_uncounted`.
+v.counted is null and v.field <> '' and substr(v.key, 1, 13) = 'celery-chord-'
+
+-- name: adapter_value_mark_counted
+update relet.adapter_value set counted = 1 where (key, field) in (
+    select v.key, v.field from relet.adapter_value v where v.key || '' = :key and relet.is_uncounted_field()
+    limit :limit for update skip locked)
+returning counted;
+
+-- name: adapter_counter_add
+insert into relet.adapter_value as v (key, field, value, counted, expires_at)
+values (:counter, '', '', :units, relet.now_us() + :keep_us)
+on conflict (key, field) do update set counted = v.counted + excluded.counted, expires_at = excluded.expires_at;
 
 -- name: adapter_fields
 select v.field from relet.adapter_value v where v.key = :key order by v.field limit :limit;

@@ -114,6 +114,9 @@ class SqliteDbConnection:
     def write(self) -> AbstractContextManager[SqliteTx]:
         return self._transaction(_BEGIN_WRITE)
 
+    def single_write(self) -> AbstractContextManager[SqliteTx]:
+        return self.write()
+
     def single_read(self) -> AbstractContextManager[SqliteTx]:
         return self.read()
 

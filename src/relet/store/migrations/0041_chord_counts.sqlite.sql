@@ -1,0 +1,5 @@
+-- Lets the members of a Celery chord be counted without reading them all. Older workers write them as before.
+
+alter table relet.adapter_value add column counted integer;
+create index relet.adapter_value_uncounted on relet.adapter_value ((key || ''))
+where counted is null and field <> '' and substr(key, 1, 13) = 'celery-chord-';
