@@ -17,6 +17,7 @@
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
 #   make bench-everyday   only its tables of everyday and real work (10 min; needs redis-server)   ARGS="--only real-work"
+#   make bench-ratios     the cost of Celery tasks, and of growth (6 min; needs redis-server)   ARGS="--rows get --rounds 5"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make bench-page    one run of all benchmarks in the manual, which it updates (40 min; needs redis-server, etcd and node)
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
@@ -35,7 +36,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday bench-page soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday bench-ratios bench-page soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -107,6 +108,9 @@ bench-peers: $(COMPLETE)
 
 bench-everyday: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.everyday $(ARGS)
+
+bench-ratios: $(COMPLETE)
+	$(BIN)/python -m benchmarks.peers.ratios $(ARGS)
 
 bench-flow-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.flows $(ARGS)

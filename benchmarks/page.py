@@ -19,6 +19,7 @@ from tests.support.pages import FIGURES, README, ROOT, between_marks, save_table
 RESULTS = ROOT / "build" / "figures"
 COMMANDS = {
     "everyday": ("benchmarks.peers.everyday",),
+    "ratios": ("benchmarks.peers.ratios",),
     "peers": ("benchmarks.peers",),
     "flows": ("benchmarks.peers.flows",),
     "features": ("benchmarks", "--only", ",".join(PAGE_GROUPS)),

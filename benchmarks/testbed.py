@@ -131,10 +131,16 @@ def tree_cpu(pid: int) -> float:
     for process in (root, *root.children(recursive=True)):
         try:
             times = process.cpu_times()
-        except psutil.NoSuchProcess:
+            own = _exact_cpu(process.pid) if sys.platform == "linux" else times.user + times.system
+        except (psutil.NoSuchProcess, OSError):
             continue
-        total += times.user + times.system + times.children_user + times.children_system
+        total += own + times.children_user + times.children_system
     return total
+
+
+def _exact_cpu(pid: int) -> float:
+    """Read the clock that `clock_getcpuclockid` names on Linux. Ticks of 10 ms are too coarse for many idle processes."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 @contextmanager

@@ -81,6 +81,11 @@ class Deployment:
             store.execute("analyze")
             yield lambda: bool(store.execute(self.system.unfinished).fetchone()[0])
 
+    def query(self, sql: str) -> int:
+        """Return the number that a query finds in the system's SQL store."""
+        with closing(self._connect()) as store:
+            return int(store.execute(sql).fetchone()[0])
+
     # This returns a sqlite3 or a psycopg connection. Only the methods that both have are used.
     def _connect(self) -> Any:
         if self.system.store == "sqlite":
@@ -134,6 +139,7 @@ class Deployment:
         }
         paths = [ADAPTERS] if self.system.runtime != "relet" else [ADAPTERS, Path(__file__).parents[2]]
         return inherited | {
+            **{name: value.format(url=self.url) for name, value in self.system.variables},
             "BENCH_DIR": str(self.testbed.home),
             "BENCH_URL": self.url,
             "PYTHONPATH": os.pathsep.join(map(str, paths)),

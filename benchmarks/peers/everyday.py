@@ -12,55 +12,43 @@ import signal
 import statistics
 import sys
 import time
-from dataclasses import replace
 from pathlib import Path
 
+from benchmarks.peers import everyday_systems as systems
 from benchmarks.peers import real_work
 from benchmarks.peers.deployment import BenchmarkFailed
 from benchmarks.peers.environment import CACHE, Environment, NotInstalled, install_requirements
 from benchmarks.peers.everyday_rig import Rig, Sample, log
 from benchmarks.peers.redis_server import redis_version
 from benchmarks.peers.report import caption, conditions, write
-from benchmarks.peers.systems import Store, System
+from benchmarks.peers.systems import System
 from tests.support.pages import add_tables_flag, save_tables
 from tests.support.postgres import PostgresServer, PostgresUnavailable
 
-TIME_LIMIT_FACTOR = 150
+TIME_LIMIT_FACTOR = 190
 """No round starts that would end later than this multiple of `--seconds`."""
 TABLES = ("everyday", "real-work")
 """The names of the tables, which are also their marks in the manual."""
 
 
-def _system(project: str, title: str, store: Store, consumer: str = "") -> System:
-    runtime = "relet" if project == "relet" else "python"
-    adapter = f"everyday_{project}"
-    return System(f"{project}-{store}", title, runtime, store, adapter, "", "", (project,), tuple(consumer.split()))
-
-
 _SYNCED = "on disk when the enqueue returns"
 _EVERY_SECOND = "on disk about a second later (`appendfsync everysec`)"
-_RELET_WORKER = "relet worker -A everyday_relet"
 SIDES = {
-    _system("relet", "Relet, PostgreSQL", "postgresql", _RELET_WORKER): (_SYNCED, "runs again"),
-    _system("pgqueuer", "PGQueuer", "postgresql"): (_SYNCED, "runs again"),
-    _system("celery", "Celery, Redis", "redis", "celery -A everyday_celery worker"): (_EVERY_SECOND, "is lost"),
-    _system("dramatiq", "Dramatiq, Redis", "redis", "dramatiq everyday_dramatiq"): (_EVERY_SECOND, "runs again"),
-    _system("relet", "Relet, SQLite", "sqlite", _RELET_WORKER): (_SYNCED, "runs again"),
+    systems.RELET: (_SYNCED, "runs again"),
+    systems.PGQUEUER: (_SYNCED, "runs again"),
+    systems.CELERY: (_EVERY_SECOND, "is lost"),
+    systems.DRAMATIQ: (_EVERY_SECOND, "runs again"),
+    systems.RELET_ON_SQLITE: (_SYNCED, "runs again"),
 }
 """Each system, with the durability of a new job and the fate of a job whose worker is killed."""
-_RELET, _, _CELERY, _DRAMATIQ, _RELET_ON_SQLITE = SIDES
-
-
-def _variant(system: System, title: str, adapter: str) -> System:
-    consumer = tuple(adapter if word == system.adapter else word for word in system.consumer)
-    return replace(system, title=title, adapter=adapter, consumer=consumer)
-
-
 CELERY_VARIANTS = (
-    _variant(_RELET, "Celery on Relet, PostgreSQL", "adapted_celery"),
-    _variant(_CELERY, "Celery with results, Redis", "everyday_celery_results"),
-    _variant(_RELET, "Celery on Relet with results, PostgreSQL", "adapted_celery_results"),
+    systems.ADAPTED_CELERY,
+    systems.HOSTED_CELERY,
+    systems.DURABLE_CELERY,
+    systems.CELERY_WITH_RESULTS,
+    systems.ADAPTED_CELERY_WITH_RESULTS,
 )
+HEADLINES = (systems.RELET_ON_SQLITE, systems.RELET, systems.ADAPTED_CELERY, systems.CELERY, systems.DRAMATIQ)
 
 
 def main() -> int:
@@ -139,14 +127,15 @@ def _start_percentiles(rounds: list[Sample]) -> list[float]:
 
 def _speed_table(samples: dict[System, list[Sample]]) -> str:
     lines = [
-        "| | processor µs a job | the server's part | single enqueues/s | backlog, jobs/s | start, ms |",
-        "|---|---|---|---|---|---|",
+        "| | processor µs a job | the server's part | single enqueues/s | backlog, jobs/s | start, ms | commits a job |",
+        "|---|---|---|---|---|---|---|",
     ]
     for system, rounds in samples.items():
         fields = ("cpu_us", "server_cpu_us", "enqueues_per_second", "backlog_per_second")
         cells = " | ".join(f"{_median(rounds, field):,.0f}" for field in fields)
         starts = _start_percentiles(rounds)
-        lines.append(f"| {system.title} | {cells} | {starts[49]:.1f} / {starts[98]:.1f} |")
+        commits = f"{_median(rounds, 'commits'):.1f}" if system.store == "postgresql" else ""
+        lines.append(f"| {system.title} | {cells} | {starts[49]:.1f} / {starts[98]:.1f} | {commits} |")
     return "\n".join(lines)
 
 
@@ -155,7 +144,7 @@ def _headline_table(samples: dict[System, list[Sample]]) -> str:
         "| | Jobs a second from a backlog | Single enqueues a second | Median time until a job starts |",
         "|---|---|---|---|",
     ]
-    for system in (_RELET_ON_SQLITE, _RELET, CELERY_VARIANTS[0], _CELERY, _DRAMATIQ):
+    for system in HEADLINES:
         rounds = samples[system]
         rates = " | ".join(f"{_median(rounds, field):,.0f}" for field in ("backlog_per_second", "enqueues_per_second"))
         lines.append(f"| {system.title} | {rates} | {_start_percentiles(rounds)[49]:.1f} ms |")

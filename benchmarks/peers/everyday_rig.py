@@ -22,6 +22,7 @@ from tests.support.postgres import PostgresServer
 RATE = 100
 """The jobs per second of the steady measurement."""
 TIMEOUT_SECONDS = 60
+_COMMITS = "select pg_snapshot_xmax(pg_current_snapshot())::text"
 
 log = partial(print, "#", file=sys.stderr, flush=True)
 
@@ -34,7 +35,24 @@ class Sample(NamedTuple):
     cpu_us: float
     """The processor time for a job, in the producer, the worker and the server together."""
     server_cpu_us: float
+    commits: float
     start_ms: list[float]
+
+
+class Steady(NamedTuple):
+    """What one job costs while jobs arrive at a steady rate."""
+
+    producer_cpu_us: float
+    worker_cpu_us: float
+    server_cpu_us: float
+    commits: float
+    """The transactions that write or lock a row, on PostgreSQL. It is 0 for other stores."""
+    start_ms: list[float]
+
+    @property
+    def cpu_us(self) -> float:
+        """The processor time in the producer, the worker and the server together."""
+        return self.producer_cpu_us + self.worker_cpu_us + self.server_cpu_us
 
 
 @dataclass(frozen=True)
@@ -54,7 +72,9 @@ class Rig:
             url = ""
             server_pid = self.server.pid if system.store == "postgresql" else None
             if system.store == "redis":
-                url, server_pid = stack.enter_context(redis_server(self.redis_program, Path(home)))
+                url, server_pid = stack.enter_context(
+                    redis_server(self.redis_program, Path(home), *system.server_flags)
+                )
             yield stack.enter_context(deploy(system, self.environment, self.server, Path(home), url)), server_pid
 
     def sample(self, system: System) -> Sample:
@@ -71,24 +91,39 @@ def _measure(deployment: Deployment, server_pid: int | None, seconds: float) -> 
     try:
         # The first fifth is not timed, because some workers are still starting their processes then.
         starts = sorted(start for start, _ in await_runs(deployment, backlog))[backlog // 5 :]
-        producer = deployment.start_client("stamps", str(sys.maxsize), str(1000 / RATE))
-        pids = [pid for pid in (producer.pid, worker.pid, server_pid) if pid is not None]
-        await_runs(deployment, backlog + RATE)
-        # Runs are counted right after each reading, because a reading takes a while and jobs go on meanwhile.
-        cpu_before = list(map(tree_cpu, pids))
-        first = len(await_runs(deployment, 0))
-        await_runs(deployment, first + int(RATE * seconds))
-        cpu = [tree_cpu(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
-        runs = await_runs(deployment, 0)[first:]
+        steady = measure_steady(deployment, worker.pid, server_pid, seconds)
     finally:
         kill(worker)
     return Sample(
         enqueues_per_second=enqueued["count"] / enqueued["seconds"],
         backlog_per_second=(len(starts) - 1) / (starts[-1] - starts[0]),
-        cpu_us=sum(cpu) / len(runs) * 1e6,
-        server_cpu_us=cpu[-1] / len(runs) * 1e6 if server_pid else 0,
-        start_ms=[(start - sent) * 1000 for start, sent in runs],
+        cpu_us=steady.cpu_us,
+        server_cpu_us=steady.server_cpu_us,
+        commits=steady.commits,
+        start_ms=steady.start_ms,
     )
+
+
+def measure_steady(deployment: Deployment, worker_pid: int, server_pid: int | None, seconds: float) -> Steady:
+    """Give a worker that has run its first jobs `RATE` more a second, and measure them after one second."""
+    earlier = len(await_runs(deployment, 0))
+    producer = deployment.start_client("stamps", str(sys.maxsize), str(1000 / RATE))
+    pids = (producer.pid, worker_pid, server_pid)
+
+    def read_counters() -> list[float]:
+        cpu_us = [tree_cpu(pid) * 1e6 if pid else 0 for pid in pids]
+        return [*cpu_us, deployment.query(_COMMITS) if deployment.system.store == "postgresql" else 0]
+
+    await_runs(deployment, earlier + RATE)
+    # Runs are counted right after each reading, because a reading takes a while and jobs go on meanwhile.
+    before = read_counters()
+    first = len(await_runs(deployment, 0))
+    await_runs(deployment, first + int(RATE * seconds))
+    after = read_counters()
+    runs = await_runs(deployment, 0)[first:]
+    kill(producer)
+    producer_us, worker_us, server_us, commits = ((b - a) / len(runs) for a, b in zip(before, after, strict=True))
+    return Steady(producer_us, worker_us, server_us, commits, [(start - sent) * 1000 for start, sent in runs])
 
 
 def await_runs(deployment: Deployment, count: int) -> list[tuple[float, float]]:

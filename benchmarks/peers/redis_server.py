@@ -16,12 +16,12 @@ SETTINGS = ("--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appen
 
 
 @contextmanager
-def redis_server(program: str, parent_dir: Path) -> Iterator[tuple[str, int]]:
+def redis_server(program: str, parent_dir: Path, *flags: str) -> Iterator[tuple[str, int]]:
     """Start an empty server, and yield its URL and its pid. Raises BenchmarkFailed if it does not start."""
     with socket.create_server(("127.0.0.1", 0)) as unused:
         port = unused.getsockname()[1]
     log = Path(tempfile.mkdtemp(dir=parent_dir)) / "redis.log"
-    command = [program, "--port", str(port), "--dir", str(log.parent), *SETTINGS]
+    command = [program, "--port", str(port), "--dir", str(log.parent), *SETTINGS, *flags]
     with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
         try:
             if not wait_for(lambda: "Ready to accept connections" in log.read_text(), 20):

@@ -26,6 +26,10 @@ class System:
     configuration: str
     packages: tuple[str, ...] = ()
     consumer: tuple[str, ...] = ()
+    variables: tuple[tuple[str, str], ...] = ()
+    """The environment variables of its processes. `{url}` in a value stands for the store's URL."""
+    server_flags: tuple[str, ...] = ()
+    """The flags of its Redis server."""
 
     @property
     def baseline(self) -> str:

@@ -6,6 +6,8 @@
     one SECONDS            enqueue one job per call for this long
     bulk COUNT             enqueue COUNT jobs, 1,000 per call
     stamps COUNT EVERY_MS  enqueue jobs that record their start latency
+    calls COUNT EVERY_MS   enqueue jobs, and print the median duration of a call
+    gets COUNT EVERY_MS    the same, but each call also waits for its job's result
     hold PATH              enqueue a job whose first run sleeps until it is killed
     trickle EVERY_MS       enqueue no-op jobs until killed
     worker                 run jobs until killed
@@ -24,13 +26,15 @@ import importlib
 import json
 import mmap
 import os
+import statistics
 import struct
 import sys
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 BATCH = 1000
 WARM_UP_JOBS = 20
@@ -108,6 +112,10 @@ class Producer:
         """Enqueue a job that calls `record_latency`."""
         raise NotImplementedError
 
+    async def get(self) -> None:
+        """Enqueue a job, and wait for its result."""
+        raise NotImplementedError
+
     async def hold(self, path: str) -> None:
         """Enqueue a job that calls `record_start`, and sleeps if that returns True."""
         raise NotImplementedError
@@ -124,7 +132,7 @@ class BlockingProducer(Producer):
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop
 
 
-def blocking_producer(enqueue: Callable[[float], object]) -> Callable[[str], AbstractAsyncContextManager[Producer]]:
+def blocking_producer(enqueue: Callable[[float], Any]) -> Callable[[str], AbstractAsyncContextManager[Producer]]:
     """Return an adapter's `producer` for a system with a single task, which takes the time of its enqueue."""
 
     class OneTask(BlockingProducer):
@@ -133,6 +141,9 @@ def blocking_producer(enqueue: Callable[[float], object]) -> Callable[[str], Abs
 
         async def stamp(self, sent: float) -> None:
             enqueue(sent)
+
+        async def get(self) -> None:
+            enqueue(time.monotonic()).get()
 
     return lambda _url: nullcontext(OneTask())
 
@@ -176,6 +187,26 @@ async def stamps(producer: Producer, count: str, every_ms: str) -> None:
         await producer.stamp(time.monotonic())
 
 
+async def calls(producer: Producer, count: str, every_ms: str) -> None:
+    """Print the median duration of an enqueue as JSON."""
+    await _time_calls(producer, lambda: producer.noop(0), int(count), float(every_ms))
+
+
+async def gets(producer: Producer, count: str, every_ms: str) -> None:
+    """Print the median time from an enqueue until its result has arrived as JSON."""
+    await _time_calls(producer, producer.get, int(count), float(every_ms))
+
+
+async def _time_calls(producer: Producer, call: Callable[[], Awaitable[None]], count: int, pause_ms: float) -> None:
+    durations: list[float] = []
+    for _ in range(WARM_UP_JOBS + count):
+        await producer.pause(pause_ms / 1000)
+        began = time.monotonic()
+        await call()
+        durations.append(time.monotonic() - began)
+    print(json.dumps({"seconds": statistics.median(durations[WARM_UP_JOBS:])}))
+
+
 async def hold(producer: Producer, path: str) -> None:
     """Enqueue the job whose worker will be killed in the recovery test."""
     await producer.hold(path)
@@ -191,7 +222,15 @@ async def trickle(producer: Producer, every_ms: str) -> None:
 
 
 Command = Callable[..., Coroutine[object, object, None]]
-COMMANDS: dict[str, Command] = {"one": enqueue_singly, "bulk": bulk, "stamps": stamps, "hold": hold, "trickle": trickle}
+COMMANDS: dict[str, Command] = {
+    "one": enqueue_singly,
+    "bulk": bulk,
+    "stamps": stamps,
+    "calls": calls,
+    "gets": gets,
+    "hold": hold,
+    "trickle": trickle,
+}
 
 
 def main(module: str, command: str, *args: str) -> None:

@@ -1,0 +1,46 @@
+"""The systems that run everyday work with their default settings, and their variants."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from benchmarks.peers.systems import Store, System
+
+
+def _system(project: str, title: str, store: Store, consumer: str = "") -> System:
+    runtime = "relet" if project == "relet" else "python"
+    adapter = f"everyday_{project}"
+    return System(f"{project}-{store}", title, runtime, store, adapter, "", "", (project,), tuple(consumer.split()))
+
+
+def _variant(system: System, title: str, adapter: str) -> System:
+    consumer = tuple(adapter if word == system.adapter else word for word in system.consumer)
+    return replace(system, title=title, adapter=adapter, consumer=consumer)
+
+
+RELET = _system("relet", "Relet, PostgreSQL", "postgresql", "relet worker -A everyday_relet")
+RELET_ON_SQLITE = _system("relet", "Relet, SQLite", "sqlite", "relet worker -A everyday_relet")
+PGQUEUER = _system("pgqueuer", "PGQueuer", "postgresql")
+CELERY = _system("celery", "Celery, Redis", "redis", "celery -A everyday_celery worker")
+DRAMATIQ = _system("dramatiq", "Dramatiq, Redis", "redis", "dramatiq everyday_dramatiq")
+
+CELERY_WITH_RESULTS = _variant(CELERY, "Celery with results, Redis", "everyday_celery_results")
+DURABLE_CELERY = replace(
+    _variant(CELERY, "Celery with `acks_late`, Redis with `appendfsync always`", "everyday_celery_durable"),
+    server_flags=("--appendfsync", "always"),
+)
+ADAPTED_CELERY = _variant(RELET, "Celery on Relet, PostgreSQL", "adapted_celery")
+ADAPTED_CELERY_WITH_RESULTS = _variant(RELET, "Celery on Relet with results, PostgreSQL", "adapted_celery_results")
+HOSTED_CELERY = replace(
+    RELET,
+    title="Celery's own worker on Relet, PostgreSQL",
+    adapter="hosted_celery",
+    consumer=("celery", "-A", "hosted_celery", "worker"),
+    variables=(("CELERY_LOADER", "relet.contrib.celery:Loader"), ("RELET_URL", "{url}")),
+)
+
+
+def grown(*, names: int = 1, queues: int = 1) -> System:
+    """Return Relet on PostgreSQL, with an application that has this many task names and queues."""
+    system = _variant(RELET, f"Relet (task names: {names:,}, queues: {queues:,})", "grown_relet")
+    return replace(system, variables=(("BENCH_NAMES", str(names)), ("BENCH_QUEUES", str(queues))))
