@@ -142,6 +142,8 @@ class Deployment:
             **{name: value.format(url=self.url) for name, value in self.system.variables},
             "BENCH_DIR": str(self.testbed.home),
             "BENCH_URL": self.url,
+            # A killed worker leaves its lock file, which every later worker would check each second.
+            "RELET_LOCK_DIR": str(self.testbed.home / "locks"),
             "PYTHONPATH": os.pathsep.join(map(str, paths)),
         }
 
