@@ -34,7 +34,7 @@ def build_job(bridge: Bridge, name: str, message: Message) -> NewJob:
             "max_payload). Nothing was enqueued. Keep the data in a file or a table, and pass its name."
         )
     task_id = message.headers.get("id")
-    time_limit = message.time_limit if bridge.pool == "prefork" else None
+    time_limit = message.time_limit if message.time_limit and bridge.pool == "prefork" else None
     options = Options(
         timeout_us=to_us(time_limit, name="time_limit") if time_limit else None,
         gates=tuple((limit.name, "", 1) for limit in limits_of(task)),

@@ -87,11 +87,21 @@ def require_watched_pool(consumer: Any) -> None:
 class Delivery:
     """One message inside Celery's worker. Its methods run in Celery's loop, or else in a thread of the pool."""
 
-    def __init__(self, loop: Loop, call: TaskCall, job: PoolJob, changed: Event) -> None:
+    def __init__(
+        self,
+        loop: Loop,
+        call: TaskCall,
+        job: PoolJob,
+        message: Any,
+        on_begun: Callable[[], object],
+        on_ended: Callable[[], object],
+    ) -> None:
         self._loop = loop
         self._call = call
-        self._job = job
-        self._changed = changed
+        self.job = job
+        self._message = message
+        self._on_begun = on_begun
+        self._on_ended = on_ended
         self._request: Any = None
         self._is_in_pool = False
         self._is_withdrawn = False
@@ -99,20 +109,20 @@ class Delivery:
         self.is_requeued = False
         self.ending: Ending | None = None
 
-    def begin(self, message: Any) -> None:
+    def begin(self) -> None:
         """Give the message to its task's strategy, which logs it, sends the signals and passes it to the pool."""
         consumer = self._loop.consumer
         if self._is_withdrawn or self._loop.is_stopping:
             self._end(INTERRUPTED)
             return
-        message.enter_pool = self._enter_pool
+        self._message.enter_pool = self._enter_pool
         callbacks = {*consumer.on_task_message, self._on_reserved}
         try:
-            consumer.strategies[self._job.claim.task](message, None, self._on_ack, self._on_reject, callbacks)
+            consumer.strategies[self.job.claim.task](self._message, None, self._on_ack, self._on_reject, callbacks)
         except StoreError:
             self._end(INTERRUPTED)
         except Exception as error:  # noqa: BLE001  a strategy may raise anything
-            _LOG.exception("the strategy of %s has failed", self._job.claim.task)
+            _LOG.exception("the strategy of %s has failed", self.job.claim.task)
             self._end(Ending(error))
 
     def withdraw(self, revoke_signal: str | None) -> None:
@@ -130,13 +140,13 @@ class Delivery:
             elif self.has_begun:
                 internals.kill_task(pool, self._request)
         except Exception:  # noqa: BLE001  the backend may be down, and `endings.py` then repeats the announcement
-            _LOG.exception("stopping a task of %s has failed", self._job.claim.task)
+            _LOG.exception("stopping a task of %s has failed", self.job.claim.task)
         self._end(INTERRUPTED)
 
     def _end(self, ending: Ending) -> None:
         if self.ending is None:
             self.ending = ending
-            self._changed.set()
+            self._on_ended()
 
     # ── Called by the strategy ──
     def _on_reserved(self, request: Any) -> None:
@@ -150,7 +160,7 @@ class Delivery:
             worker_state.should_stop = 1
             self.has_begun = True
             self._end(INTERRUPTED)
-        elif has_own_strategy(self._loop.consumer.app.tasks[self._job.claim.task]):
+        elif has_own_strategy(self._loop.consumer.app.tasks[self.job.claim.task]):
             self._end(Ending())
         else:
             self._end(Ending(Cancel("revoked")))
@@ -171,12 +181,12 @@ class Delivery:
         handlers = (self._on_accepted, self._on_timeout, self._on_returned, self._on_failed)
         for name, handler in zip(_CALLBACKS, handlers, strict=True):
             options[name] = partial(handler, options[name])
-        return apply_async(trace_job, (self._job, trace, *args), kwargs, **options)
+        return apply_async(trace_job, (self.job, trace, *args), kwargs, **options)
 
     # ── Called by the pool, with Celery's own callback ──
     def _on_accepted(self, callback: Callable[..., object], *details: object) -> None:
         self.has_begun = True
-        self._changed.set()
+        self._on_begun()
         callback(*details)
         pool = self._loop.consumer.pool
         if self._is_withdrawn and internals.can_kill(pool):

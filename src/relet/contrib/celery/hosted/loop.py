@@ -46,15 +46,11 @@ class Loop:
         else:
             self.run_pending()
 
-    def submit(self, call: Callable[[], T]) -> Future[T]:
-        """Run `call` soon, and return the future of its result or error."""
-        future = Future[T]()
-        self.post(partial(_resolve, future, call))
-        return future
-
     def call(self, call: Callable[[], T]) -> T:
         """Run `call`, and return its result."""
-        return self.submit(call).result()
+        future = Future[T]()
+        self.post(partial(resolve, future, call))
+        return future.result()
 
     def run_pending(self) -> None:
         self.wake.clear()
@@ -78,7 +74,8 @@ class Loop:
             waiter.set()
 
 
-def _resolve(future: Future[T], call: Callable[[], T]) -> None:
+def resolve(future: Future[T], call: Callable[[], T]) -> None:
+    """In Celery's loop, run `call` and give its result or its error to the future."""
     try:
         # Celery renews Django's connections only around tasks. A result backend may have left a stale one here.
         close_thread_connections()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import Future
 from functools import partial
 from threading import Event
 from typing import Any, NoReturn, cast
@@ -13,10 +14,10 @@ from relet.context import Context
 from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run, stored_success
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
-from relet.contrib.celery.hosted.loop import Loop
+from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
 from relet.contrib.celery.interrupts import requested_signal
-from relet.contrib.celery.run import CURRENT_RUN, Run
+from relet.contrib.celery.run import CURRENT_RUN, Run, Skipped
 from relet.contrib.celery.tasks import shown_result
 from relet.errors import PayloadError, Verdict
 from relet.formats.textsafe import STACK_CHARS, describe, storable_text
@@ -24,6 +25,7 @@ from relet.introspection.celery import Traced, exceptions, kombu_errors, states
 from relet.job.job import Claim
 from relet.job.outcome import Concluded, Ended, Outcome
 from relet.logs import get_logger
+from relet.runtime.clock import SECOND
 from relet.store.connections.current import RUNNING
 from relet.work.runs.context_backend import RunContextBackend
 
@@ -34,13 +36,19 @@ class HostedRun(Run):
     def __init__(self, loop: Loop, bridge: Bridge, ctx: Context, claim: Claim) -> None:
         super().__init__(bridge, ctx, claim)
         self._loop = loop
+        self._clock = bridge.app._real_clock
         self._core = cast("RunContextBackend", RUNNING.get())
         self._changed = Event()
+        self._wants_steps = False
+        """Whether each step towards the task's beginning must wake this thread. A quick task wakes it only at its end."""
         self._is_marked = False
+        self._delivery: Delivery | None = None
+        self._delivered_at = 0
         self._ending = Ending()
 
     def execute(self) -> Any:
         self._core.on_wake = self._changed.set
+        self._wants_steps = self._ctx.cancelled
         self._loop.waiters.add(self._changed)
         try:
             return super().execute()
@@ -51,8 +59,12 @@ class HostedRun(Run):
         return has_own_strategy(self._task) or super()._may_repeat()  # Its job ends at the acknowledgement.
 
     def _prepare(self) -> Any:
-        """Decode the message in Celery's loop, because that and the recovery of a task run the application's code."""
+        """Decode the message in Celery's loop, because that and the recovery of a task run the application's code.
+
+        If the task is to run, the loop begins its delivery at once.
+        """
         prepare = super()._prepare
+        future = Future[Any]()
 
         def prepare_in_loop() -> Any:
             if self._loop.is_stopping:
@@ -60,39 +72,55 @@ class HostedRun(Run):
             run_token = CURRENT_RUN.set(self)
             wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
             try:
-                return prepare()
+                request = prepare()
             except (kombu_errors.KombuError, PayloadError) as error:
                 get_logger("relet.celery").error("the message of %s cannot be read: %s", self._task.name, error)
                 raise
             finally:
                 OUTAGE_WAIT_US.reset(wait_token)
                 CURRENT_RUN.reset(run_token)
+            if not isinstance(request, Skipped):
+                self._create_delivery(request)
+            return request
 
-        future = self._loop.submit(prepare_in_loop)
-        future.add_done_callback(lambda _: self._changed.set())
-        self._wait(lambda: future.running() or future.done())
+        def prepare_and_begin() -> None:
+            resolve(future, prepare_in_loop)
+            if self._delivery is not None:
+                self._delivery.begin()
+
+        future.add_done_callback(lambda _: self._on_step() if self._delivery else self._changed.set())
+        posted_at = self._clock.steady()
+        self._loop.post(prepare_and_begin)
+        self._wait(future.done, posted_at)
         return future.result() or self._release(has_begun=False)
 
     def _announce(self, request: Any) -> None:
         """Leave the signal `task_received` to Celery's strategy."""
 
-    def _trace(self, request: Any) -> Traced:
-        if (self._message.run_at or 0) > self.bridge.app._real_clock.now():
+    def _create_delivery(self, request: Any) -> None:
+        if (self._message.run_at or 0) > self._clock.now():
             request.message.headers["eta"] = None  # The store has decided that the job is due.
         job = PoolJob(replace(self._claim, args=""), self._id, self._may_have_sent)
-        delivery = Delivery(self._loop, self, job, self._changed)
+        self._delivered_at = self._clock.steady()
+        self._delivery = Delivery(self._loop, self, job, request.message, self._on_step, self._changed.set)
+
+    def _on_step(self) -> None:
+        if self._wants_steps:
+            self._changed.set()
+
+    def _trace(self, request: Any) -> Traced:
+        delivery = cast("Delivery", self._delivery)
 
         def is_over() -> bool:
             return delivery.ending is not None or self._loop.is_closed
 
-        self._loop.post(partial(delivery.begin, request.message))
-        self._wait(lambda: delivery.has_begun or is_over() or self._ctx.cancelled)
+        self._wait(lambda: delivery.has_begun or is_over() or self._ctx.cancelled, self._delivered_at)
         if self._is_marked and delivery.has_begun:
             self._is_marked = False
             save_last_run(self.bridge, self._claim.job_id, self._last)
         self._wait_without_limit(lambda: is_over() or self._ctx.cancelled)
         if not is_over():
-            job.must_stop = True
+            delivery.job.must_stop = True
             self._loop.post(partial(delivery.withdraw, self._revoke_signal()))
             self._wait_without_limit(is_over)
         if delivery.ending is None or delivery.ending is INTERRUPTED:
@@ -101,11 +129,16 @@ class HostedRun(Run):
         self._ending = delivery.ending
         return self._to_traced(request, delivery.ending.error)
 
-    def _wait(self, is_done: Callable[[], bool]) -> None:
+    def _wait(self, is_done: Callable[[], bool], since_at: int) -> None:
         """Wait for a step before the task's beginning. If that is slow, make sure that a kill repeats the task."""
         while not is_done():
-            if not self._changed.wait(None if self._is_marked else BEGINS_WITHIN_SECONDS):
+            left_seconds = BEGINS_WITHIN_SECONDS - (self._clock.steady() - since_at) / SECOND
+            if left_seconds <= 0 and self._wants_steps:
                 self._mark_not_begun()
+                self._changed.wait()
+            else:
+                self._changed.wait(max(0, left_seconds))
+            self._wants_steps = True  # This comes before the next check, so that no step is missed.
             self._changed.clear()
 
     def _wait_without_limit(self, is_done: Callable[[], bool]) -> None:
