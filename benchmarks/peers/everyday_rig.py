@@ -122,6 +122,10 @@ def measure_steady(deployment: Deployment, worker_pid: int, server_pid: int | No
     after = read_counters()
     runs = await_runs(deployment, 0)[first:]
     kill(producer)
+    if (late_seconds := runs[-1][0] - runs[-1][1]) > seconds / 5:
+        log(
+            f"{deployment.system.title} fell {late_seconds:.1f} s behind, so its figures are wrong. Is the machine busy?"
+        )
     producer_us, worker_us, server_us, commits = ((b - a) / len(runs) for a, b in zip(before, after, strict=True))
     return Steady(producer_us, worker_us, server_us, commits, [(start - sent) * 1000 for start, sent in runs])
 
