@@ -7,17 +7,29 @@ from collections.abc import Collection, Mapping
 
 import msgspec
 
+from relet.errors import SettingsError
 from relet.job.chunk import ChunkSpec
 from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings
-from relet.store.port.values import SessionInfo
+from relet.settings.setting import MIN_WORKER_CONNECTIONS
+from relet.store.open import is_postgres
+from relet.store.port.values import SessionInfo, SessionTasks
 from relet.work.registry import Registry, fingerprints_of, timeouts_of
 from relet.work.system.host import host_name
 from relet.work.system.lease_process import LeaseProcessConfig
 
+CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
+"""The allowed values of `LIMIT` in the query that claims jobs.
+
+The limit is written into the SQL text, so each value needs its own prepared statement and query plan. That is why there
+are only a few values.
+"""
+
 FEW_SLOTS = 32
+FEW_TASKS = 32
+"""Up to this many task names are cheaper to send with each claim than to look up."""
 
 
 class WorkerConfig(msgspec.Struct, frozen=True):
@@ -73,6 +85,15 @@ class WorkerConfig(msgspec.Struct, frozen=True):
         """
         return self.slots <= FEW_SLOTS
 
+    def claim_size(self, free: int, freed: int) -> int:
+        """Return how many jobs to claim with `free` slots, in a transaction that frees `freed` more."""
+        capacity = min(free + freed, self.max_claims_per_turn)
+        size = next((size for size in CLAIM_SIZES if size <= capacity), 0)
+        if not self.has_few_slots:
+            return size
+        # A claim of one job cannot tell whether it has emptied the queue, so an empty claim would follow it.
+        return max(size, min(max(freed, 2), free + freed))
+
     @property
     def can_rely_on_notifier(self) -> bool:
         """Whether the worker can count on being notified of every new job that it may claim.
@@ -117,7 +138,7 @@ def worker_config(
         settings.poll_us,
         dict(settings.queues),
         tuple(sorted({"default", *(task._spec.queue for task in tasks.values())})),
-        tuple(sorted(tasks)),
+        SessionTasks(sorted(tasks)) if len(tasks) > FEW_TASKS else tuple(sorted(tasks)),
         settings.offers,
         settings.tier,
         settings.tier_wait_us,
@@ -128,6 +149,24 @@ def worker_config(
         is_burst,
         frozenset(queues_counting_calls),
     )
+
+
+def refuse_too_few_connections(settings: Settings, of_app: Settings) -> None:
+    """Raise SettingsError if a worker with these settings could not get the connections that it needs."""
+    for name in ("max_connections", "password_function"):
+        if getattr(settings, name) != getattr(of_app, name):
+            raise SettingsError(
+                f"{name} applies to the whole process, so it cannot be set for one worker. The worker was not started. "
+                f"Set RELET_{name.upper()} instead."
+            )
+    needed = MIN_WORKER_CONNECTIONS + bool(settings.listen_url)
+    if is_postgres(settings.url) and 0 < (settings.max_connections or 0) < needed:
+        raise SettingsError(
+            f"max_connections: {settings.max_connections} (set by {settings.source('max_connections')}) is too low for "
+            f"a worker, which needs one connection each for claims, its heartbeat, short calls and transactions"
+            f"{', and one for listen_url' if settings.listen_url else ''}. The worker was not started. Set it to at "
+            f"least {needed}."
+        )
 
 
 def lease_process_config(settings: Settings) -> LeaseProcessConfig:
