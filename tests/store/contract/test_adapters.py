@@ -8,11 +8,11 @@ from relet.runtime.clock import HOUR
 from relet.store.jobs.adapters import (
     MIN_COUNTED_AT_ONCE,
     count_fields,
-    counter_key,
     delete_values,
     put_value,
     take_lock,
 )
+from relet.store.port.adapters import counter_key
 from tests.store.helpers import Worker, news, put, put_new
 
 

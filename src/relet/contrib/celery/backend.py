@@ -14,7 +14,8 @@ from relet.formats.envelope import require_decrypted
 from relet.introspection.celery import backends, exceptions, results, states
 from relet.job.steps import FOREVER_US
 from relet.runtime.clock import MS, SECOND, pause
-from relet.store.jobs.adapters import count_fields, counter_key, take_lock
+from relet.store.jobs.adapters import count_fields, take_lock
+from relet.store.port.adapters import counter_key
 
 POLL_SECONDS = 0.05
 SHORTEST_PAUSE_US = MS

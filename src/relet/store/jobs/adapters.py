@@ -13,7 +13,7 @@ from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.jobs.control import find_and_cancel
-from relet.store.port.adapters import related_key
+from relet.store.port.adapters import counter_key, related_key
 
 T = TypeVar("T")
 
@@ -45,11 +45,6 @@ def _add_to_counter(key: str, keep_us: int) -> SqlScript[None]:
     marked = yield SqlStep("adapter_value_mark_counted", [{"key": key, "limit": MAX_COUNTED_AT_ONCE}], fetch=True)
     if marked:
         yield SqlStep("adapter_counter_add", [{"counter": counter_key(key), "units": len(marked), "keep_us": keep_us}])
-
-
-def counter_key(key: str) -> str:
-    """Return the key of the counter that `count_fields` keeps for a key. Delete the two together."""
-    return f"count-of-{key}"
 
 
 def delete_values(keys: Sequence[str]) -> SqlScript[None]:

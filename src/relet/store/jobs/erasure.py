@@ -18,7 +18,7 @@ from relet.job.job import options_of
 from relet.job.state import State
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.port.adapters import related_key
+from relet.store.port.adapters import counter_key, related_key
 
 ERASED = "[erased]"
 _ARGUMENT_FIELDS = ("patch", "words", "args")
@@ -44,7 +44,8 @@ def _erase_celery_results(tx: Tx, job_ids: Sequence[bytes]) -> None:
     groups = {group for options in jobs.values() for group in options.related_ids}
     chords = {group for group in groups if _has_fields(tx, _ended_members_key(group))}
     unfinished = {group for group in chords if _can_finish(tx, group, deleted)}
-    keys = [_ended_members_key(group) for group in chords - unfinished]
+    ended_members = [_ended_members_key(group) for group in chords - unfinished]
+    keys = [*ended_members, *map(counter_key, ended_members)]
     for job_id, options in jobs.items():
         keys.append(f"celery-run-{job_id.hex()}")  # It holds the arguments of a retry.
         if unfinished.isdisjoint(options.related_ids) and not _has_successor(tx, options.external_id, deleted):

@@ -50,3 +50,8 @@ class AdapterPort(Protocol):
 def related_key(external_id: str) -> str:
     """Return the key whose fields are the jobs that are related to this id."""
     return f"related-{external_id}"
+
+
+def counter_key(key: str) -> str:
+    """Return the key of the counter that `count_fields` keeps for a key. Delete the two together."""
+    return f"count-of-{key}"
