@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from relet.store.db import migrate
 from tests.cli.conftest import Cli
 
 
@@ -28,6 +29,25 @@ def test_apply_migrates_the_schema_and_a_second_run_changes_nothing(cli: Cli, tm
     assert cli("migrate", "status", "--url", url).status == 0
 
 
+def test_apply_prints_one_line_for_an_empty_database(cli: Cli, tmp_path: Path) -> None:
+    done = cli("migrate", "--url", f"sqlite:///{tmp_path}/new.db")
+    (line,) = (done.out + done.err).splitlines()
+    assert line.endswith("Relet's tables were created")
+
+
+def test_apply_names_each_step_of_an_upgrade(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = f"sqlite:///{tmp_path}/old.db"
+    *earlier, last = migrate.steps("sqlite")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(migrate, "steps", lambda _engine: earlier)
+        cli("migrate", "--url", url)
+    done = cli("migrate", "--url", url)
+    assert (done.out + done.err).splitlines() == [
+        f"step {last.version}: {last.name}: done",
+        f"sqlite: the schema is at version {last.version}; 1 step applied",
+    ]
+
+
 def test_quiet_flag_suppresses_all_output(cli: Cli, tmp_path: Path) -> None:
     """Scripts that print their own output rely on this."""
     done = cli("migrate", "--quiet", "--url", f"sqlite:///{tmp_path}/new.db")
@@ -40,7 +60,8 @@ def test_commands_refuse_to_use_a_postgres_database_until_it_is_migrated(cli: Cl
     assert refused.status == 4
     assert "relet migrate" in refused.err
     assert cli("migrate", "plan", "--url", pg_url, "--json").json["version"] == 0
-    assert cli("migrate", "--url", pg_url).status == 0
+    created = cli("migrate", "--url", pg_url)
+    assert (created.status, len((created.out + created.err).splitlines())) == (0, 1)
     assert cli("jobs", "ls", "--url", pg_url).status == 0
     assert cli("status", "--url", pg_url, "--json").json["problems"] == []
     findings = {one["check"]: one for one in cli("doctor", "--url", pg_url, "--json").json["findings"]}

@@ -9,6 +9,7 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_output_flags, add_store_flags
 from relet.cli.target import resolve_settings
 from relet.records.formatting import plural
+from relet.store.db.migrate import SchemaStep
 from relet.store.schema import SchemaState, bring_up_to_date, read_schema_state
 
 _INSTALL_NEWER = "Next: upgrade Relet here. This version must not write to the newer schema."
@@ -48,10 +49,21 @@ def run_plan(args: Namespace, out: Output) -> None:
 
 def run_apply(args: Namespace, out: Output) -> None:
     url = resolve_settings(args, out).url
-    count = bring_up_to_date(url, lambda step: out.info(f"step {step.version}: {step.name}: done"))
+    is_empty: bool | None = None
+
+    def report(step: SchemaStep) -> None:
+        """Show the progress of an upgrade, whose steps can take long. On an empty database they are of no interest."""
+        nonlocal is_empty
+        if is_empty is None:
+            is_empty = step.version == 1
+        if not is_empty:
+            out.info(f"step {step.version}: {step.name}: done")
+
+    count = bring_up_to_date(url, report)
     state = read_schema_state(url)
     out.record({**_record(state), "applied": count}, list)
-    out.info(f"{state.engine}: the schema is at version {state.version}; {plural(count, 'step')} applied")
+    done = "Relet's tables were created" if is_empty else f"{plural(count, 'step')} applied"
+    out.info(f"{state.engine}: the schema is at version {state.version}; {done}")
 
 
 def _record(state: SchemaState) -> dict[str, object]:
