@@ -17,6 +17,7 @@ sys.path.insert(0, str(REFERENCE.parents[1]))
 from docs.generators.command_line import command_line
 from docs.generators.http import http
 from docs.generators.lists import errors, programs, settings, states
+from docs.generators.summaries import methods, options
 
 PAGES: dict[str, Callable[[], str]] = {
     "http-api.md": http,
@@ -25,6 +26,8 @@ PAGES: dict[str, Callable[[], str]] = {
     "command-line.md": command_line,
     "states.md": states,
     "errors.md": errors,
+    "options.md": options,
+    "methods.md": methods,
 }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from enum import Enum
 from functools import cache
 from importlib import import_module
@@ -169,7 +169,7 @@ def api() -> dict[str, list[str]]:
     return {
         **{title: [_object_section(entry) for entry in entries] for title, entries in SUBJECTS.items()},
         "Options and filters": [
-            f"## {title}\n\n{docstring_text(kind.__doc__)}\n\n{_options_table(kind)}"
+            f"## {title}\n\n{docstring_text(kind.__doc__)}\n\n{options_table(kind)}"
             for kind, title in OPTION_TITLES.items()
         ],
         "Other imports": [_exports_section(), _other_modules_section()],
@@ -212,7 +212,7 @@ def _describe_export(name: str, export: Any) -> Iterator[str]:
         yield docstring_text(export.__doc__)
         yield ARGUMENT_NOTES.get(name, "")
         if name in relet.__all__ and inspect.isclass(export) and any(field.doc for field in fields_of(export).values()):
-            yield _options_table(export)
+            yield options_table(export)
 
 
 def _object_section(entry: PublicObject) -> str:
@@ -226,17 +226,33 @@ def _object_section(entry: PublicObject) -> str:
         parts.append(docstring_text(App.__init__.__doc__))
     if entry.guide:
         parts.append(f"[The guide](../../how-to/{entry.guide}.md) has examples.")
-    members = _public_members(entry.kind)
-    base = next((candidate for candidate in PUBLIC_OBJECTS if candidate.kind in entry.kind.__mro__[1:]), None)
-    inherited = _public_members(base.kind) if base else {}
-    if base:
+    if base := _base_of(entry):
         parts.append(f"`{entry.name}` also has every method and attribute of `{base.name}`.")
-    first = {name: members[name] for name in LISTED_FIRST.get(entry.name, ())}
-    for name, value in (first | members).items():
-        is_hidden = name in INTERNAL.get(entry.name, ()) or _is_async_version(name, members)
-        if not is_hidden and value != inherited.get(name):
-            parts += _member_section(entry.name, name, members)
+    for name in listed_members(entry):
+        parts += _member_section(entry.name, name, _public_members(entry.kind))
     return "\n\n".join(part for part in parts if part)
+
+
+def listed_members(entry: PublicObject) -> dict[str, object]:
+    """Return the members that are described under an object. Async versions and inherited members are left out."""
+    members = _public_members(entry.kind)
+    base = _base_of(entry)
+    inherited = _public_members(base.kind) if base else {}
+    first = {name: members[name] for name in LISTED_FIRST.get(entry.name, ())}
+    hidden = {*INTERNAL.get(entry.name, ()), *async_names(entry)}
+    return {
+        name: value for name, value in (first | members).items() if name not in hidden and value != inherited.get(name)
+    }
+
+
+def async_names(entry: PublicObject) -> list[str]:
+    """Return the names of an object's methods that are the async version of another."""
+    members = _public_members(entry.kind)
+    return [name for name in members if _is_async_version(name, members)]
+
+
+def _base_of(entry: PublicObject) -> PublicObject | None:
+    return next((candidate for candidate in PUBLIC_OBJECTS if candidate.kind in entry.kind.__mro__[1:]), None)
 
 
 def _is_async_version(name: str, members: Mapping[str, object]) -> bool:
@@ -257,9 +273,9 @@ def _member_section(owner: str, name: str, members: Mapping[str, Any]) -> Iterat
             if title:
                 yield f"For `**options`, see [{title}](../api.md#{anchor(title)})."
             else:
-                yield f"You can pass these options as keyword arguments:\n\n{_options_table(options)}"
+                yield f"You can pass these options as keyword arguments:\n\n{options_table(options)}"
     else:
-        attribute = _as_attribute(value)
+        attribute = as_attribute(value)
         yield code_block(f"{full_name}: {attribute.annotation}") if attribute.annotation else ""
         yield docstring_text(attribute.doc)
     for async_name in (f"a{name}", f"a{name}_"):
@@ -267,7 +283,7 @@ def _member_section(owner: str, name: str, members: Mapping[str, Any]) -> Iterat
             yield f"In async code, use `{owner}.{async_name}`."
 
 
-def _as_attribute(value: Any) -> Attribute:
+def as_attribute(value: Any) -> Attribute:
     if isinstance(value, Attribute):
         return value
     getter = getattr(value, "fget", None) or getattr(value, "func", None)
@@ -292,9 +308,9 @@ def _is_hidden(value: object) -> bool:
     return type(value).__module__ in ("relet.app.aliases", "relet.app.migration_hints")
 
 
-def _options_table(kind: type[Any]) -> str:
+def options_table(kind: type[Any], without: Collection[str] = ()) -> str:
     """Render the fields of a class. A class that extends the options of a task refers to those."""
-    fields = fields_of(kind)
+    fields = {name: field for name, field in fields_of(kind).items() if name not in without}
     task_options = fields_of(TaskOptions)
     note = ""
     if fields.keys() > task_options.keys():

@@ -36,6 +36,14 @@ def signature_of(name: str, function: Any) -> str:
     return "\n".join([f"{prefix}{name}(", *(f"    {parameter}," for parameter in parameters), f"){result}"])
 
 
+def short_signature_of(name: str, function: Any) -> str:
+    """Format a call on one line, with its defaults but without its types."""
+    signature = inspect.signature(function)
+    untyped = [parameter.replace(annotation=parameter.empty) for parameter in signature.parameters.values()]
+    parameters = [text.replace(" = ", "=", 1) for text in _parameters(signature.replace(parameters=untyped))]
+    return f"{'await ' if inspect.iscoroutinefunction(function) else ''}{name}({', '.join(parameters)})"
+
+
 def _parameters(signature: inspect.Signature) -> Iterator[str]:
     has_star = False
     for parameter in signature.parameters.values():

@@ -59,6 +59,16 @@ def test_reference_lists_every_exported_name_and_option() -> None:
     assert not [name for name in names if f"`{name}" not in text]
 
 
+def test_repository_lists_every_option_and_every_member_of_ctx_and_flow() -> None:
+    options = (REFERENCE / "options.md").read_text("utf-8")
+    task_options, _, call_options = options.partition("## Options of a call")
+    assert not [name for name in TaskOptions.__annotations__ if f"| `{name}` |" not in task_options]
+    assert not [name for name in CallOptions.__annotations__ if f"`{name}`" not in call_options]
+    listed = set(re.findall(r"`(?:ctx\.|flow\.)?(\w+)[`(]", (REFERENCE / "methods.md").read_text("utf-8")))
+    members = {name for kind in (relet.Flow, relet.AsyncFlow) for name in dir(kind) if not name.startswith("_")}
+    assert {*members, "lease"} <= listed
+
+
 def test_every_option_in_the_api_reference_has_a_description() -> None:
     rows = [line for line in api_text().splitlines() if line.startswith("| `")]
     assert len(rows) > 100

@@ -213,7 +213,8 @@ class Context:
         self._backend = line
         self._spending = Spending(facts, line.note)
         self._parents: tuple[ParentResult, ...] | None = None
-        self.lease = Lease(facts.epoch, facts.worker, line)
+        self.lease: Lease = Lease(facts.epoch, facts.worker, line)
+        """The worker's time-limited right to run this job."""
 
     @property
     def job_id(self) -> UUID:

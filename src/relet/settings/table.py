@@ -296,7 +296,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         7 * DAY,
         "How long finished jobs and their results are kept. With a day or more, PostgreSQL deletes whole days, "
-        "and so keeps jobs up to a day longer.",
+        "and so keeps most jobs up to a day longer, and some up to three days.",
     ),
     Setting(
         "keep_dead",
