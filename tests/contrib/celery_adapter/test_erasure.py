@@ -19,7 +19,11 @@ def test_deleted_jobs_leave_only_the_results_that_a_chord_needs(shop):
     plain, undoable, retried = add.delay(1, 1), shop.tasks.echo.delay("ann"), shop.tasks.flaky.delay(1)
     unfinished = chord([add.s(1, 1), add.s(2, 2).set(countdown=3600)])(total.s())
     failed = chord([add.s(1, 1), add.s(2, 2), add.s(1, "one")])(total.s())
+    reused = add.apply_async((3, 3), task_id="reused")
     shop.command("worker", "-A", "shop", "--burst", worker_pool="threads", status=1)
+    replaced_id = shop.job(reused).id
+    add.apply_async((3, 3), task_id="reused")
+    batch = [add.apply_async((4, 4), task_id=f"own-id-{number}") for number in range(2)]
     retried_id = shop.job(retried).id
 
     for result in (plain, retried, unfinished.parent[0], failed.parent[0]):
@@ -40,3 +44,9 @@ def test_deleted_jobs_leave_only_the_results_that_a_chord_needs(shop):
     app.jobs.snooze(shop.job(unfinished.parent[1]).id, "0s")
     shop.command("worker", "-A", "shop", "--burst", worker_pool="threads")
     assert unfinished.get(timeout=1) == 6
+
+    # A result belongs to the newest job with its id.
+    app.jobs.delete(replaced_id)
+    assert state(reused) == "SUCCESS"
+    app.jobs.delete_all(task=add.name)
+    assert [state(each) for each in (reused, *batch)] == ["PENDING"] * 3

@@ -42,30 +42,35 @@ def _erase_celery_results(tx: Tx, job_ids: Sequence[bytes]) -> None:
     deleted = set(job_ids)
     jobs = {job_id: options_of(text) for job_id, text in tx.each("job_options", _by_id(job_ids))}
     groups = {group for options in jobs.values() for group in options.related_ids}
-    chords = {group for group in groups if _has_fields(tx, _ended_members_key(group))}
+    found = _existing_keys(tx, [_ended_members_key(group) for group in groups])
+    chords = {group for group in groups if _ended_members_key(group) in found}
     unfinished = {group for group in chords if _can_finish(tx, group, deleted)}
     ended_members = [_ended_members_key(group) for group in chords - unfinished]
     keys = [*ended_members, *map(counter_key, ended_members)]
+    taken_over = _ids_with_successor(tx, {each.external_id for each in jobs.values() if each.external_id}, deleted)
     for job_id, options in jobs.items():
         keys.append(f"celery-run-{job_id.hex()}")  # It holds the arguments of a retry.
-        if unfinished.isdisjoint(options.related_ids) and not _has_successor(tx, options.external_id, deleted):
+        if unfinished.isdisjoint(options.related_ids) and options.external_id not in taken_over:
             keys.append(f"celery-task-meta-{options.external_id or id_text(job_id)}")
     _delete_values(tx, keys)
 
 
 def _can_finish(tx: Tx, group: str, deleted: set[bytes]) -> bool:
     """Return whether a chord may still need its members' results. A failed chord does until no member can be retried."""
-    if not _has_fields(tx, f"celery-chord-failed-{group}"):
+    if not _existing_keys(tx, [f"celery-chord-failed-{group}"]):
         return True
     members = {bytes.fromhex(field) for (field,) in tx.all("adapter_fields", key=related_key(group), limit=_NO_LIMIT)}
     states = tx.each("job_state", _by_id([*members - deleted]))
     return any(state not in (State.SUCCEEDED, State.CANCELLED) for state, _ in states)
 
 
-def _has_successor(tx: Tx, external_id: str | None, deleted: set[bytes]) -> bool:
-    """Return whether the newest job with this Celery id stays. The result then belongs to that job."""
-    newest = tx.all("jobs_by_external_id", external=external_id, limit=1) if external_id else []
-    return any(job_id not in deleted for (job_id,) in newest)
+def _ids_with_successor(tx: Tx, external_ids: set[str], deleted: set[bytes]) -> set[str | None]:
+    """Return the Celery ids whose newest job stays. The result then belongs to that job."""
+    if not external_ids:
+        return set()
+    newest = tx.each("jobs_by_external_id", [{"external": each, "limit": 1} for each in external_ids])
+    staying = [job_id for (job_id,) in newest if job_id not in deleted]
+    return {options_of(text).external_id for _, text in tx.each("job_options", _by_id(staying))}
 
 
 def _erase_corrections(tx: Tx, job_ids: Sequence[bytes]) -> None:
@@ -109,11 +114,11 @@ def _without_error(outcome: str | None) -> str | None:
 
 
 def _delete_values(tx: Tx, keys: Sequence[str]) -> None:
-    tx.many("adapter_value_delete", [{"key": key} for key in sorted(keys)])
+    tx.many("adapter_value_erase", [{"key": key} for key in sorted(keys)])
 
 
-def _has_fields(tx: Tx, key: str) -> bool:
-    return bool(tx.all("adapter_fields", key=key, limit=1))
+def _existing_keys(tx: Tx, keys: Sequence[str]) -> set[str]:
+    return {key for (key,) in tx.each("adapter_key_exists", [{"key": key} for key in keys])} if keys else set()
 
 
 def _by_id(job_ids: Sequence[bytes]) -> list[dict[str, bytes]]:

@@ -37,6 +37,7 @@ SET_STATEMENTS = frozenset(
         *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
         *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
         *("late_claim", "late_keep_place", "counted_claim", "gate_blocks", "inbox_content"),
+        *("adapter_fields", "adapter_key_exists", "jobs_by_external_id", "audit_corrections_of", "audit_request"),
         *backup_statements(),
     )
 )

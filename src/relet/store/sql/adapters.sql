@@ -75,6 +75,13 @@ update relet.finished set result = null where job_id = :job_id;
 -- name: adapter_value_delete
 delete from relet.adapter_value where key = :key;
 
+-- name: adapter_value_erase
+-- Delete a key of a job that is deleted for good. PostgreSQL has a version for many keys.
+delete from relet.adapter_value where key = :key;
+
+-- name: adapter_key_exists
+select v.key from relet.adapter_value v where v.key = :key limit 1;
+
 -- name: adapter_lock
 -- Take or renew a lock, and return a row if that succeeded.
 insert into relet.adapter_value as v (key, field, value, owner, expires_at)

@@ -4,3 +4,6 @@ select found.id from (
     select id from relet.job
     where strpos(options, '"external_id"') > 0 and options::json ->> 'external_id' = :external offset 0
 ) found order by found.id desc limit :limit;
+
+-- name: adapter_value_erase
+delete from relet.adapter_value where key = any(:key_texts);
