@@ -258,11 +258,18 @@ class PostgresBed(Bed):
         tables = ("test_clock", *self.tables)
         # Use a function so that the server plans each statement only once. Most tables are empty.
         empty = [f"if exists (select 1 from relet.{t}) then delete from relet.{t}; end if;" for t in tables]
-        clock, *fill = [f"insert into relet.{t} select * from relet.saved_{t};" for t in ("test_clock", *self._filled)]
+        clock, *fill = [self._restore_statement(table) for table in ("test_clock", *self._filled)]
         body = "\n".join([*empty, clock, "perform relet.ensure_partitions();", *fill])
         self.rows(
             f"create or replace function relet.restore_saved() returns void language plpgsql as $$ begin {body} end $$"
         )
+
+    def _restore_statement(self, table: str) -> str:
+        [(columns,)] = self.rows(
+            f"select string_agg(quote_ident(attname), ', ') from pg_attribute where attrelid = 'relet.{table}'::regclass "
+            "and attnum > 0 and not attisdropped and attgenerated = ''"
+        )
+        return f"insert into relet.{table} ({columns}) select {columns} from relet.saved_{table};"
 
     def literal(self, some_id: bytes) -> str:
         return f"'{some_id.hex()}'::uuid"

@@ -35,7 +35,8 @@ class FlowReading:
             return flows_among(tx, job_ids)
 
     def fatal_child(self, job_id: bytes) -> bytes | None:
-        return next((child_id for (child_id,) in self._read_rows("step_fatal_child", job_id=job_id)), None)
+        with self._db.read() as tx:
+            return next((child_id for (child_id,) in tx.all("step_fatal_child", job_id=job_id)), None)
 
     def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
         with self._db.read() as tx:

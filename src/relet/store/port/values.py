@@ -1,6 +1,7 @@
 """The argument and result types of the store's methods. The protocols in this package describe how they are used."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import NamedTuple
 from uuid import UUID
 
@@ -80,8 +81,9 @@ class SessionTasks(tuple[str, ...]):  # noqa: SLOT001  a tuple cannot have slots
     A store can look these up instead of reading them from each `ClaimRequest`, which pays off if there are many.
     """
 
-    def __init__(self, _names: Iterable[str]) -> None:
-        self.as_set = frozenset(self)
+    @cached_property
+    def as_set(self) -> frozenset[str]:
+        return frozenset(self)
 
 
 class Notification(NamedTuple):

@@ -158,7 +158,8 @@ class ConnectionLimit:
             self._changed.notify_all()
 
     def _next_waiter(self) -> _Waiter | None:
-        has_room = {use: self._has_room(use) for use in {waiter.use for waiter in self._waiters}}
+        uses: set[Use] = {waiter.use for waiter in self._waiters}
+        has_room = {use: self._has_room(use) for use in uses}
         return next((waiter for waiter in self._waiters if has_room[waiter.use]), None)
 
     def _has_room(self, use: Use) -> bool:
