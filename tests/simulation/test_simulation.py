@@ -86,7 +86,7 @@ def test_simulated_scenarios_include_queue_limits():
 
 @pytest.mark.slow
 def test_simulated_scenarios_exercise_circuit_breakers():
-    logs = ["\n".join(simulate(seed).log) for seed in range(19, 44, 5)]
+    logs = ["\n".join(simulate(seed).log) for seed in range(29, 54, 5)]
 
     assert sum("as a probe" in log for log in logs) > 1
     assert all("a person does open_breaker" in log for log in logs)

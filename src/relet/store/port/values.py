@@ -1,7 +1,6 @@
 """The argument and result types of the store's methods. The protocols in this package describe how they are used."""
 
 from collections.abc import Callable, Sequence
-from functools import cached_property
 from typing import NamedTuple
 from uuid import UUID
 
@@ -9,6 +8,7 @@ import msgspec
 
 from relet.job.job import Claim
 from relet.job.settlement import Settle, SettleAnswer
+from relet.runtime.forksafe import cached_property
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.rows import BreakerRow
 
