@@ -356,7 +356,7 @@ def schedule_waits_for_a_paused_one(shop: Shop) -> Repair:
         name="fetch", kind=ScheduleKind.SCHEDULE, mode=Mode.SCHEDULED, task="work", rule=Recurrence.of(every="1h")
     )
     shop.store.put_schedule(hourly, "ann")
-    shop.store.pause_schedule("fetch", "ann", "")
+    shop.store.pause_schedule("fetch", "ann", "the supplier is closed")
     shop.store.put_schedule(replace(hourly, name="report", depends_on=("fetch",)), "ann")
     for _ in range(2):
         shop.advance(DAY)

@@ -26,10 +26,12 @@ class BusyShop(Shop):
     def _declare_tasks(self) -> None:
         super()._declare_tasks()
         self.broken |= {"charge", "sync"}
+        self.meanwhile: list[Callable[[], object]] = []
+        """What happens before each check for alerts."""
 
         @self.app.task(name="charge", retry=1)
         def charge(error: str = "no API key") -> None:
-            if "charge" in self.broken:
+            if error and "charge" in self.broken:
                 raise ValueError(error)
 
         @self.app.task(name="sync", retry=Retry(max=100, first="30s", cap="30s"))
@@ -57,6 +59,13 @@ class BusyShop(Shop):
         @self.app.task(name="ask", queue="ai")
         def ask(ctx: Context) -> None:
             ctx.cost("2")
+
+    def check_alerts(self, steps: int, processes: int = 1, step_us: int = MINUTE) -> None:
+        for _ in range(steps):
+            self.advance(step_us)
+            for action in self.meanwhile:
+                action()
+            super().check_alerts(1, processes, step_us=0)
 
     def enqueue(self, count: int, task: str = "work", *args: Any) -> None:
         self.app.enqueue_many(self.app.tasks[task].call(*args) for _ in range(count))
@@ -240,6 +249,7 @@ def service_is_down(shop: BusyShop, count: int = 5, breaker: str = "", **fields:
     for _ in range(count):
         shop.add("sync", **fields)
     shop.play(1, shop.work)
+    shop.meanwhile.append(shop.work)
     close = incidents.breaker_opens(shop, breaker) if breaker else lambda: None
     return lambda: (close(), shop.broken.discard("sync"), shop.work(), shop.work())
 
@@ -259,7 +269,9 @@ def steps_are_retried_and_then_fail(shop: BusyShop) -> Repair:
     return lambda: shop.repair("sync", "book")
 
 
-def job_hangs(shop: BusyShop, task: str = "work", after_us: int = 0, **fields: Any) -> Repair:
+def job_hangs(shop: BusyShop, task: str = "work", after_us: int = 0, successes: int = 3, **fields: Any) -> Repair:
+    shop.enqueue(successes, task)
+    shop.work()
     shop.app.limits["bank"].set(concurrency=1)
     shop.add(task, **fields)
     claim = shop.begin(task)
@@ -271,6 +283,8 @@ def job_hangs(shop: BusyShop, task: str = "work", after_us: int = 0, **fields: A
 
 
 def only_gpu_worker_hangs(shop: BusyShop) -> Repair:
+    shop.enqueue(3)
+    shop.work()
     session = shop.start_worker("gpu", offers=("gpu",), slots=1)
     _, cancel = (shop.add(needs=("gpu",)) for _ in range(2))
     lanes = tuple(Lane(queue, rank) for queue, rank in shop.store.ranks(()))

@@ -138,7 +138,7 @@ def test_stall_beside_a_continuous_routine_names_what_holds_the_jobs(shop: Shop,
         shop.add("post")
         assert shop.worker.claim(["post"])
     shop.add("post")
-    shop.advance(HOUR // 2)
+    shop.advance(HOUR)
     fire_schedules(shop)
 
     (problem,) = shop.problems()
@@ -152,7 +152,7 @@ def test_schedule_blocked_by_another_schedule_is_reported_as_overdue_after_a_day
         name="fetch", kind=ScheduleKind.SCHEDULE, mode=Mode.SCHEDULED, task="work", rule=Recurrence.of(every="1h")
     )
     shop.store.put_schedule(hourly, "ann")
-    shop.store.pause_schedule("fetch", "ann", "")
+    shop.store.pause_schedule("fetch", "ann", "the supplier is closed")
     shop.store.put_schedule(replace(hourly, name="report", depends_on=("fetch",)), "ann")
     shop.advance(DAY - HOUR)
     fire_schedules(shop)

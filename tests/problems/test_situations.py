@@ -18,7 +18,7 @@ from relet.runtime.events import silent
 from relet.store.open import open_store
 from relet.testing import relet_test
 from relet.web.site import make_site
-from tests.problems import incidents, situations
+from tests.problems import incidents, ordinary_week, situations
 from tests.problems.services import ROUTING_KEY, bodies
 from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
 from tests.store.beds import Bed
@@ -26,6 +26,7 @@ from tests.support.proxy import PostgresProxy
 from tests.support.receiver import Receiver, status
 
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
+SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
 
 
 @pytest.fixture
@@ -46,11 +47,11 @@ def severities(pager: Receiver) -> list[str]:
 
 
 @pytest.mark.quick_sample(7)
-@pytest.mark.parametrize("name", HARMLESS | HARMFUL)
+@pytest.mark.parametrize("name", SITUATIONS)
 def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_once(
     shop: BusyShop, pager: Receiver, name: str
 ):
-    play, alerts, says = (HARMLESS | HARMFUL)[name]
+    play, alerts, says = SITUATIONS[name]
     repair = play(shop)
     if not alerts:
         assert bodies(pager) == []

@@ -20,7 +20,7 @@ from relet.errors import UsageError
 from relet.job.chunk import ChunkKey, chunk_key
 from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Outcome
-from relet.job.settlement import Settle, SettleAnswer
+from relet.job.settlement import RunTiming, Settle, SettleAnswer
 from relet.job.steps import StepRow
 from relet.maintain.late_jobs import LATE_BATCH, backlogs_behind
 from relet.runtime.clock import Clock, Rng
@@ -38,6 +38,7 @@ from relet.work.runs.chunk_call import ChunkCall, ChunkItem
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
+from relet.work.runs.stats import WorkerRunStats
 
 
 class Killed(BaseException):
@@ -52,6 +53,15 @@ class ManualRun(Run):
 
     started_at = 0
     """The test clock's steady time at which the function was called."""
+    was_called = False
+
+    @property
+    def ran(self) -> RunTiming:
+        """The run's statistics, in which it has taken as long as the test's clock has moved since the claim."""
+        queue, task, waited_us, took_us = super().ran
+        if self.was_called:
+            took_us = max(0, cast("App", self.task.app).clock.now() - self.claim.claimed_at)
+        return queue, task, waited_us, took_us
 
     def stop_if_overdue(self, now: int) -> None:
         """Stop the run if its function has exceeded its time limit by advancing the test's clock."""
@@ -210,6 +220,7 @@ class ManualWorker:
                     self.session_id, backlog, tasks, LATE_BATCH, overtake=False
                 )
                 ended += settles
+        self._record_durations(ended, [SettleAnswer.ACCEPTED] * len(ended))
         return ended
 
     def run(self, claim: Claim) -> tuple[Run, Outcome]:
@@ -275,11 +286,20 @@ class ManualWorker:
         updates = group_updates(unwritten)
         self._updates = []
         turn = self._store.turn(self.session_id, settles, updates, None)
+        self._record_durations(settles, turn.answers)
         return turn.answers[0] if answer is None else answer
+
+    def _record_durations(self, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
+        """Save the statistics that a real worker saves once a second, because the list of problems reads them."""
+        stats = WorkerRunStats()
+        stats.settled(settles, answers, written=True)
+        if unwritten := stats.unwritten():
+            self._store.add_run_stats(unwritten)
 
     def _execute(self, run: Run, jobs: Sequence[ManualRun]) -> Outcome:
         for job in jobs:
             job.started_at = self._clock.steady()
+            job.was_called = True
         try:
             returned = contextvars.Context().run(self._call, run)
         except Killed:

@@ -51,7 +51,8 @@ def check_problems(context: DoctorInput) -> Findings:
     for problem in problems:
         info = describe_problem(problem)
         found = "; ".join((info.what, *info.effects))
-        yield Finding(_check_of(problem.kind), _LEVELS[info.severity], found, info.next, info.key, info.since)
+        level = "note" if problem.advisory and info.severity == "warning" else _LEVELS[info.severity]
+        yield Finding(_check_of(problem.kind), level, found, info.next, info.key, info.since)
 
 
 def _check_of(kind: Kind) -> str:

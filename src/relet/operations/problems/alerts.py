@@ -67,4 +67,5 @@ def _alert_of(problems: Sequence[Problem], now: int) -> Alert:
         tuple(effects),
         noticed_at=now,
         covers=breakers,
+        count=max(one.count for one in problems),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import lru_cache
 
 import msgspec
@@ -12,10 +12,12 @@ import msgspec
 from relet.operations.problems.kinds import Kind
 from relet.rules.monitoring.cause import UNREADABLE, cause_key, mask_error
 from relet.rules.webhooks import webhook
+from relet.runtime.clock import HOUR
 from relet.store.port.problems import MAX_FAILED_JOBS, FailedJob, ProblemFacts
 
 MAX_CAUSES_PER_TASK = 5
 """The number of a task's causes that get an alert of their own. Further causes share one."""
+RECENT_ERRORS = 100
 
 _STEP_FAILED = re.compile(r"^\S*StepFailed: Step .+? failed[^:]*: ")
 """What a dead flow puts before the error of its step. Without it, the cause is the same as during the step's retries."""
@@ -86,6 +88,17 @@ class FailureGroups:
             self.groups[subject] = FailureGroup(subject, task)
         group = self._by_job[job.id] = self.groups[subject]
         return group
+
+
+def commonest_recent_error(jobs: Sequence[FailedJob]) -> str:
+    """Return the commonest error of the last hour's newest jobs, and the latest of equally common ones.
+
+    The jobs must be sorted oldest first. Quoted text and ids count only among errors that are otherwise alike.
+    """
+    recent = [job.error for job in reversed(jobs[-RECENT_ERRORS:]) if jobs[-1].failed_at - job.failed_at < HOUR]
+    errors = Counter(recent)
+    patterns = Counter(map(_pattern, recent))
+    return max(errors, key=lambda error: (patterns[_pattern(error)], errors[error]))
 
 
 @lru_cache(maxsize=2 * MAX_FAILED_JOBS)

@@ -1,50 +1,83 @@
-"""Detect jobs that fail permanently, and tasks of which no job succeeds."""
+"""Detect jobs that fail permanently, and tasks of which most jobs fail or expire."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import partial
+from operator import attrgetter
 from shlex import quote
+from typing import NamedTuple
 from urllib.parse import urlencode
+
+from msgspec.structs import replace
 
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
-from relet.operations.problems.failure_groups import FailureGroup
+from relet.operations.problems.failure_groups import FailureGroup, commonest_recent_error
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.rules.monitoring.cause import cause_key, display_line
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.losses import CRITICAL_JOBS, CRITICAL_SHARE, MAJORITY, Outcomes, lasting_loss
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.problems import MAX_FAILED_JOBS, MAX_STUCK_JOBS, FailedJob, StuckReason
 
-CRITICAL_JOBS = 5
-"""How many jobs of a task must have failed since its last success before that can be critical."""
 PROMISING_RETRY_US = MINUTE
 """A retry that has run for this long may well succeed, so its job no longer counts as failed."""
 OLD_DEAD_US = 7 * DAY
 
 
+class Outage(NamedTuple):
+    """The failures that make a task's problem critical."""
+
+    what: str
+    failed: dict[str, list[FailedJob]]
+    """The jobs that have failed during the outage, by the subject of their group."""
+
+
 def failing_jobs(snapshot: Snapshot) -> Problems:
-    """Report each cause of dead letters as a warning, or as critical if its task no longer succeeds.
+    """Report each cause of dead letters as a warning, or as critical if its task hardly succeeds any more.
 
     Only the commonest cause of a task and its frequent ones become critical, so that varying errors page once.
     """
-    groups = snapshot.failures.groups.values()
-    failed = {group.subject: _failed_since_success(snapshot, group) for group in groups}
-    by_task: dict[str, list[FailedJob]] = {}
-    for group in groups:
-        by_task.setdefault(group.task, []).extend(failed[group.subject])
-    commonest: dict[str, FailureGroup] = {}
-    for group in sorted(groups, key=lambda group: -len(failed[group.subject])):
-        commonest.setdefault(group.task, group)
-    for group in groups:
-        is_main_cause = group is commonest[group.task] or len(failed[group.subject]) >= CRITICAL_JOBS
-        since_at = _outage_start(snapshot, group.task, by_task[group.task]) if is_main_cause else None
-        if since_at is not None and not snapshot.is_recent(since_at):
-            outage = f", and none has succeeded for {format_us(snapshot.now - since_at)}"
-            yield _problem(snapshot, group, "critical", outage)
-        elif group.dead:
-            yield _problem(snapshot, group, "warning", "")
+    by_task: dict[str, list[FailureGroup]] = {}
+    for group in snapshot.failures.groups.values():
+        by_task.setdefault(group.task, []).append(group)
+    for task, groups in by_task.items():
+        outage = _none_succeeds(snapshot, task, groups) or _most_die(snapshot, task, groups)
+        counts = Counter({subject: len(jobs) for subject, jobs in outage.failed.items()} if outage else ())
+        for group in groups:
+            if outage and (group.subject == counts.most_common(1)[0][0] or counts[group.subject] >= CRITICAL_JOBS):
+                failed = sorted(outage.failed[group.subject], key=lambda job: job.failed_at)
+                problem = _problem(snapshot, group, outage.what, failed)
+                yield replace(problem, severity="critical", count=len(group.dead) + len(group.retrying))
+            elif group.dead:
+                yield _problem(snapshot, group, "", group.dead)
+
+
+def _none_succeeds(snapshot: Snapshot, task: str, groups: Sequence[FailureGroup]) -> Outage | None:
+    """Return the outage of a task that has only failed for `alert_after`.
+
+    A burst of rejections, or of failures that will be retried, says nothing about the time since. Such failures must
+    themselves span `alert_after`.
+    """
+    by_group = {group.subject: _failed_since_success(snapshot, group) for group in groups}
+    failed = [job for jobs in by_group.values() for job in jobs]
+    if len(failed) < CRITICAL_JOBS:
+        return None
+    succeeded_at = snapshot.failures.succeeded_at.get(task, 0)
+    # In a flood, only some of the failures are read. The statistics still know when it began and when it was last seen.
+    series = [
+        (row.failing_since, row.ran_at) for row in snapshot.facts.activity if row.task == task and row.failing_since
+    ]
+    since_at = max(succeeded_at, min([job.first_failed_at for job in failed] + [first for first, _ in series]))
+    last_at = max([job.failed_at for job in failed] + [last for _, last in series if has_unread_failures(snapshot)])
+    unexpected = sum(job.failed_at > succeeded_at and not job.is_rejected for group in groups for job in group.dead)
+    if (snapshot.now if unexpected >= CRITICAL_JOBS else last_at) - since_at < snapshot.alert_after_us:
+        return None
+    return Outage(f", and none has succeeded for {format_us(snapshot.now - since_at)}", by_group)
 
 
 def _failed_since_success(snapshot: Snapshot, group: FailureGroup) -> list[FailedJob]:
@@ -60,23 +93,59 @@ def _failed_since_success(snapshot: Snapshot, group: FailureGroup) -> list[Faile
     ]
 
 
-def _outage_start(snapshot: Snapshot, task: str, failed: list[FailedJob]) -> int | None:
-    """Return since when a task has only failed, or None if too few of its jobs have."""
-    if len(failed) < CRITICAL_JOBS:
+def _most_die(snapshot: Snapshot, task: str, groups: Sequence[FailureGroup]) -> Outage | None:
+    """Return the outage of a task of which four in five jobs have kept failing permanently for `alert_after`."""
+    if task not in snapshot.facts.losing_tasks or sum(len(group.dead) for group in groups) < CRITICAL_JOBS:
         return None
-    # In a flood, only the newest failures are read. The statistics still know when it began.
-    recorded = [row.failing_since for row in snapshot.facts.activity if row.task == task and row.failing_since]
-    first_at = min(*recorded, *(job.first_failed_at for job in failed))
-    return max(first_at, snapshot.failures.succeeded_at.get(task, 0))
+    died_at = sorted(job.failed_at for group in groups for job in group.dead)
+    read_since = snapshot.facts.dead[-1].failed_at if _has_unread_dead(snapshot) else 0
+
+    def open_dead(period: Outcomes) -> int:
+        # The statistics also count muted and resolved dead letters, so they only stand in for those that were not read.
+        if period.at < read_since:
+            return period.dead
+        return bisect_left(died_at, period.end_at) - bisect_left(died_at, period.at)
+
+    loss = lasting_loss(_outcomes(snapshot, task), open_dead, CRITICAL_SHARE, snapshot.alert_after_us)
+    if loss is None or died_at[-1] < loss.since_at:
+        return None
+    failed = {group.subject: [job for job in group.dead if job.failed_at >= loss.since_at] for group in groups}
+    return Outage(f", and {loss.share:.0%} of its jobs have for {format_us(snapshot.now - loss.since_at)}", failed)
 
 
-def _problem(snapshot: Snapshot, group: FailureGroup, severity: Severity, outage: str) -> Problem:
-    mixed = "; the latest error" if group.subject == group.task else ""
-    what = f"{_counts(snapshot, group)}{outage}{mixed}: {display_line(group.latest.error)}"
+def expiring_jobs(snapshot: Snapshot) -> Problems:
+    """Report tasks of which most jobs have expired for `alert_after`. This is critical if four in five have."""
+    for task in (task for task, expired in snapshot.facts.losing_tasks.items() if expired):
+        find = partial(lasting_loss, _outcomes(snapshot, task), attrgetter("expired"), span_us=snapshot.alert_after_us)
+        critical = find(CRITICAL_SHARE)
+        if loss := critical or find(MAJORITY):
+            what = (
+                f"{plural(loss.jobs, 'job')} of {task} expired before they could start, which is {loss.share:.0%} of "
+                f"its jobs in the last {format_us(snapshot.now - loss.since_at)}"
+            )
+            advice = (
+                f"start more workers, or raise its priority or its limits, and see: relet jobs ls --task {quote(task)}"
+            )
+            severity = "critical" if critical else "warning"
+            page = f"/jobs?{urlencode({'q': f'task:{task} state:cancelled'})}"
+            problem = Problem(Kind.JOBS_FAILING, f"{task}/expired", severity, what, advice, loss.since_at, page)
+            yield replace(problem, advisory=True, count=loss.jobs)
+
+
+def _outcomes(snapshot: Snapshot, task: str) -> list[Outcomes]:
+    return snapshot.store.insights.task_outcomes(
+        task, [row.queue for row in snapshot.facts.activity if row.task == task]
+    )
+
+
+def _problem(snapshot: Snapshot, group: FailureGroup, outage: str, failed: Sequence[FailedJob]) -> Problem:
+    mixed = "; the commonest recent error" if group.subject == group.task else ""
+    what = f"{_counts(snapshot, group)}{outage}{mixed}: {display_line(commonest_recent_error(failed))}"
     since_at = min(job.first_failed_at for job in (*group.dead[:1], *group.retrying[:1]))
     advice, page = _where_to_look(group)
     causes = tuple(_failed_undos_of(snapshot, group))
-    return Problem(Kind.JOBS_FAILING, group.subject, severity, what, advice, since_at, page, causes)
+    problem = Problem(Kind.JOBS_FAILING, group.subject, "warning", what, advice, since_at, page, causes)
+    return replace(problem, advisory=True, count=len(group.dead))
 
 
 def _failed_undos_of(snapshot: Snapshot, group: FailureGroup) -> Iterator[str]:
@@ -110,8 +179,11 @@ def _where_to_look(group: FailureGroup) -> tuple[str, str]:
 
 def has_unread_failures(snapshot: Snapshot) -> bool:
     """Return whether more jobs may have failed than the snapshot has read."""
-    facts = snapshot.facts
-    return len(facts.dead) >= min(snapshot.cap, MAX_FAILED_JOBS) or len(facts.retrying) >= MAX_STUCK_JOBS
+    return _has_unread_dead(snapshot) or len(snapshot.facts.retrying) >= MAX_STUCK_JOBS
+
+
+def _has_unread_dead(snapshot: Snapshot) -> bool:
+    return len(snapshot.facts.dead) >= min(snapshot.cap, MAX_FAILED_JOBS)
 
 
 def dead_letters(snapshot: Snapshot) -> Problems:

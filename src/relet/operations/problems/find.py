@@ -38,6 +38,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     runs.blocked_keys,
     runs.long_runs,
     failures.failing_jobs,
+    failures.expiring_jobs,
     failures.dead_letters,
     schedules.schedule_problems,
     inbox.stalled_inbox,
@@ -131,9 +132,14 @@ def _with_effects(cause: Problem, effects: Sequence[Problem], silences: Mapping[
         cause,
         effects=tuple(effects),
         severity=min((cause, *effects), key=_urgency).severity,
+        advisory=_is_advisory((cause, *effects)),
         alert_severity=min(alerting, key=_urgency).severity if alerting else None,
         silence=silences.get(cause.alert_key),
     )
+
+
+def _is_advisory(problems: Iterable[Problem]) -> bool:
+    return all(problem.advisory for problem in problems if problem.severity == "warning")
 
 
 def limit_each_kind(problems: Iterable[Problem]) -> list[Problem]:
@@ -150,4 +156,5 @@ def _entry_for(problem: Problem, overflow: Sequence[Problem]) -> Problem:
         return problem
     what = f"{plural(len(overflow), 'more problem')} of the kind {problem.kind}"
     effects = (*overflow, *(effect for other in overflow for effect in other.effects))
-    return replace(problem, subject=SUMMARY, what=what, fix=None, alerted_with="", effects=effects)
+    summary = replace(problem, subject=SUMMARY, what=what, fix=None, alerted_with="", effects=effects)
+    return replace(summary, advisory=_is_advisory(overflow))

@@ -91,6 +91,10 @@ class Problem(msgspec.Struct, frozen=True):
     """
     quiet: bool = False
     """Whether the problem is only listed. It raises no alert by itself, because it has done no harm so far."""
+    advisory: bool = False
+    """Whether `relet doctor` shows this problem as a note while it is a warning, so that `--strict` passes."""
+    count: int = 0
+    """The number of failed jobs, if the alert should be sent again when that has grown tenfold."""
     alerted_with: str = ""
     """The key of another listed problem whose alert covers this one too, such as the failure that opened a breaker."""
     alert_severity: Severity | None = None

@@ -12,6 +12,7 @@ from relet.formats.envelope import NEED
 from relet.formats.ids import id_text
 from relet.job.requirements import VERSION_NEEDS
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.late_work import late_work
 from relet.operations.problems.runs import held_by_runs, tasks_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import ago, plural, to_epoch_us
@@ -35,7 +36,7 @@ The queues with the longest waits are chosen. In each, only the first `HEAD_JOBS
 
 
 def stalled_queues(snapshot: Snapshot) -> Problems:
-    """Report paused queues, and queues whose ready jobs have no suitable worker or do not start."""
+    """Report paused queues, and queues whose ready jobs have no suitable worker, do not start or are late."""
     served: list[tuple[int, str, QueueInfo]] = []
     for queue in snapshot.queues:
         if queue.paused_at:
@@ -55,9 +56,16 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
             else:
                 runnable += jobs
                 yield from _capable_workers_hang(snapshot, queue, jobs)
+        tasks = {job.task for job in runnable}
+        backlog: list[Problem] = []
         if runnable or not head:
             oldest_at = ready_at if len(runnable) == len(head) else min(job.ready_at for job in runnable)
-            yield from _backlog(snapshot, queue, oldest_at, {job.task for job in runnable})
+            backlog += _backlog(snapshot, queue, oldest_at, tasks)
+        if head and all(problem.quiet for problem in backlog):
+            oldest_at = min(ready_at, *(job.ready_at for job in head))
+            unrunnable = {job.task for job in set(head).difference(runnable)}
+            backlog = list(late_work(snapshot, queue, oldest_at, unrunnable)) or backlog
+        yield from backlog
 
 
 def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
@@ -145,7 +153,7 @@ def _stalled_since(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> int:
 
 
 def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, tasks: Collection[str]) -> Problems:
-    """Report old ready jobs that a worker could run. While jobs still start, the backlog is only listed."""
+    """Report old ready jobs that a worker could run. While jobs still start, `late_work` decides on an alert."""
     if snapshot.is_recent(ready_at):
         return
     name = queue.name

@@ -12,16 +12,22 @@ from relet.formats.ids import id_text
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.monitoring.run_stats import RunCounters, RunResult
 from relet.runtime.clock import HOUR
 from relet.store.port.problems import BlockedKey, RunningJob
 
 LONG_RUN_US = HOUR
+OVERDUE_FACTOR = 10
+"""A run without a timeout is overdue when it has been silent for this many times the usual duration of its task."""
+USUAL_QUANTILE = 0.95
+MIN_USUAL_RUNS = 3
+"""How many jobs of a task must have succeeded before its usual duration is known."""
 
 
 def long_runs(snapshot: Snapshot) -> Problems:
     """Report jobs that have run for over an hour and seem to hang, unless their task is meant to loop forever."""
     claim_times: dict[str, list[int]] = {}
-    for run in _hung_runs(snapshot):
+    for run in hung_runs(snapshot):
         if snapshot.now - run.progress_at > LONG_RUN_US and run.task not in snapshot.endless_tasks:
             claim_times.setdefault(run.task, []).append(run.claimed_at)
     for task, times in claim_times.items():
@@ -30,25 +36,42 @@ def long_runs(snapshot: Snapshot) -> Problems:
         yield Problem(Kind.LONG_RUN, task, "warning", what, advice, min(times), "/workers")
 
 
-def _hung_runs(snapshot: Snapshot) -> list[RunningJob]:
+def hung_runs(snapshot: Snapshot) -> list[RunningJob]:
+    """Return the runs that have shown no progress for `alert_after`, and are not within a timeout."""
     oldest = snapshot.store.insights.leases(1) if any(worker.held for worker in snapshot.workers) else []
     if not oldest or snapshot.is_recent(oldest[0].claimed_at):
         return []
     return [run for run in snapshot.runs if not snapshot.is_working(run)]
 
 
+def is_overdue(snapshot: Snapshot, run: RunningJob) -> bool:
+    """Return whether one of the `hung_runs` is past its timeout, or has been silent far longer than its task's runs last.
+
+    Any other may be an ordinary long job, until it has been silent for an hour.
+    """
+    silent_us = snapshot.now - run.progress_at
+    if run.timeout_us or silent_us >= LONG_RUN_US:
+        return True
+    totals = snapshot.run_totals.get((run.queue, run.task), RunCounters())
+    usual_us = totals.run.quantile(USUAL_QUANTILE) if totals.of(RunResult.SUCCEEDED) >= MIN_USUAL_RUNS else None
+    return usual_us is not None and silent_us >= OVERDUE_FACTOR * usual_us
+
+
 def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[RunningJob]) -> Problems:
-    """Report waiting jobs as an effect of the hung runs that hold them, so that all who wait for these share an alert."""
+    """Report waiting jobs as an effect of the hung runs that hold them, so that all who wait for these share an alert.
+
+    This is critical if a run is overdue or has stopped reporting progress, and otherwise a warning.
+    """
     first = min(holders, key=lambda run: run.claimed_at)
     silent = format_us(snapshot.now - max(run.progress_at for run in holders))
     what = f"jobs cannot start behind {plural(len(holders), 'running job')} of {tasks_of(holders)}, without progress for {silent}"
     advice = f"give the task a timeout or let it report progress, and see: relet why {id_text(first.id)}"
     causes = (Kind.WORKER_HUNG.key(first.worker),)
-    cause = Problem(
-        Kind.LONG_RUN, first.task, "critical", what, advice, first.claimed_at, "/workers", causes, quiet=True
-    )
-    yield cause
-    yield replace(waiting, causes=(*waiting.causes, cause.key))
+    is_critical = any(run.progress_at > run.claimed_at or is_overdue(snapshot, run) for run in holders)
+    severity = "critical" if is_critical else "warning"
+    cause = Problem(Kind.LONG_RUN, first.task, severity, what, advice, first.claimed_at, "/workers", causes)
+    yield replace(cause, quiet=True, advisory=True)
+    yield replace(waiting, severity=severity, causes=(*waiting.causes, cause.key), advisory=True)
 
 
 def tasks_of(runs: Sequence[RunningJob]) -> str:
@@ -58,7 +81,7 @@ def tasks_of(runs: Sequence[RunningJob]) -> str:
 
 def blocked_keys(snapshot: Snapshot) -> Problems:
     """Report due jobs that wait for a limit or an order key, which is held by jobs that hang or keep failing."""
-    hung = {run.id: run for run in _hung_runs(snapshot)}
+    hung = {run.id: run for run in hung_runs(snapshot)}
     paused = {queue.name for queue in snapshot.queues if queue.paused_at}
     retrying = {
         job.id: job

@@ -1,7 +1,8 @@
-"""Detect routines and schedules that fail, are overdue, or cannot run."""
+"""Detect routines and schedules that fail, are overdue, miss their due times, or cannot run."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from shlex import quote
 
@@ -9,13 +10,17 @@ from msgspec.structs import replace
 
 from relet.errors import UsageError
 from relet.formats.duration import format_us
+from relet.formats.ids import id_text
 from relet.formats.localtime import zone_of
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.runs import hung_runs, is_overdue
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.monitoring.cause import display_line
 from relet.rules.monitoring.severity import Severity
 from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
+from relet.store.port.problems import FailedJob, RunningJob
 from relet.store.port.rows import ScheduleRow
 
 OVERDUE_US = MINUTE
@@ -28,7 +33,10 @@ LONG_WAIT_US = DAY
 
 
 def schedule_problems(snapshot: Snapshot) -> Problems:
-    """Report the problems of each routine and schedule that no operator has paused or disabled."""
+    """Report the problems of each routine and schedule that no operator has disabled, or paused with a reason."""
+    is_skipping = any(row.live for row in snapshot.facts.schedules)
+    retrying = {job.id: job for job in snapshot.facts.retrying} if is_skipping else {}
+    hung = {run.id: run for run in hung_runs(snapshot)} if is_skipping else {}
     for row in snapshot.facts.schedules:
         if row.dormant:
             yield _dormant(row)
@@ -38,7 +46,9 @@ def schedule_problems(snapshot: Snapshot) -> Problems:
             yield replace(_failing(row), alerted_with=failure)
         if row.disabled_at is None:
             yield from _unrunnable(row, snapshot)
-            yield from _overdue(row, snapshot)
+            yield from list(_overdue(row, snapshot)) or _skipped(row, snapshot, retrying, hung)
+    for row in snapshot.facts.paused_schedules:
+        yield from _forgotten_pause(row, snapshot)
 
 
 def _dormant(row: ScheduleRow) -> Problem:
@@ -101,6 +111,51 @@ def _overdue(row: ScheduleRow, snapshot: Snapshot) -> Problems:
         what = f"has waited for {', '.join(others)} for {format_us(now - waits_since)}"
         causes = map(Kind.SCHEDULE_FAILING.key, others)
         yield _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, advice, waits_since, *causes)
+
+
+def _skipped(
+    row: ScheduleRow, snapshot: Snapshot, retrying: Mapping[bytes, FailedJob], hung: Mapping[bytes, RunningJob]
+) -> Problems:
+    """Report due times that are skipped behind a run that keeps failing or hangs. A run that is only slow is normal."""
+    if not row.live or row.definition.overlap == "allow":
+        return
+    job_id = row.live[0]
+    run = hung.get(job_id)
+    failed = retrying.get(job_id)
+    if run and is_overdue(snapshot, run):
+        because = f"has shown no progress for {format_us(snapshot.now - run.progress_at)}"
+        since_at = run.progress_at
+        alert_key = Kind.LONG_RUN.key(run.task)
+    elif failed and _keeps_failing(snapshot, failed):
+        because = f"has failed and is being retried: {display_line(failed.error)}"
+        since_at = failed.first_failed_at
+        alert_key = snapshot.failures.key_of_job(job_id)
+    else:
+        return
+    what = f"has skipped {plural(row.progress.missed, 'due time')}, because its previous run {because}"
+    problem = _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, f"relet why {id_text(job_id)}", since_at)
+    yield replace(problem, advisory=True, alerted_with=alert_key)
+
+
+def _keeps_failing(snapshot: Snapshot, job: FailedJob) -> bool:
+    """Return whether a job first failed `alert_after` ago, unless its first retry is running or a pause holds it."""
+    is_first_retry = job.claimed_at is not None and job.failed_at == job.first_failed_at
+    is_paused = any(queue.paused_at for queue in snapshot.queues if queue.name == job.queue)
+    return not (snapshot.is_recent(job.first_failed_at) or is_first_retry or is_paused)
+
+
+def _forgotten_pause(row: ScheduleRow, snapshot: Snapshot) -> Problems:
+    """Report a pause without a reason, once a due time that it has missed is `alert_after` old."""
+    rule = row.definition.rule
+    due_at = None
+    with suppress(UsageError):
+        if rule is not None and row.paused_at is not None and not row.dormant:
+            due_at = rule.next_after(row.paused_at)
+    if due_at is not None and not snapshot.is_recent(due_at):
+        what = f"is paused by {row.paused_by} without a reason, and has missed its runs for {format_us(snapshot.now - due_at)}"
+        advice = f"{_command(row, 'resume')}; or pause it again with --reason"
+        problem = _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, advice, due_at)
+        yield replace(problem, advisory=True, fix=(f"{row.definition.kind}s.resume", {"name": row.definition.name}))
 
 
 def _waiting_since(row: ScheduleRow) -> int | None:

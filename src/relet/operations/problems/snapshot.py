@@ -16,6 +16,7 @@ from relet.records.remote import RemoteTasks
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.run_conditions import LiveWorker
+from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.schedules.schedule import Mode
 from relet.runtime.clock import MINUTE
 from relet.runtime.forksafe import cached_property
@@ -82,6 +83,11 @@ class Snapshot(msgspec.Struct, dict=True):
     def endless_tasks(self) -> set[str]:
         """The tasks of continuous routines, whose jobs are meant to run forever."""
         return {row.definition.task for row in self.facts.schedules if row.definition.mode is Mode.CONTINUOUS}
+
+    @cached_property
+    def run_totals(self) -> dict[tuple[str, str], RunCounters]:
+        """The statistics of all time, by queue and task. They are read only if a run seems to hang."""
+        return {(row.queue, row.task): row.figure for row in self.store.insights.run_stats_totals()}
 
     def is_recent(self, at: int) -> bool:
         """Return whether less than the setting `alert_after` has passed since a time."""

@@ -26,6 +26,8 @@ A problem is flapping if it came back within an hour of being resolved.
 MAX_ALERTS_PER_HOUR = 20
 """The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
 MAX_UNSENT = 200
+GROWTH_FACTOR = 10
+"""An open alert is sent again when its count has grown by this factor."""
 FLOOD_KEY = "too_many_alerts"
 
 
@@ -50,6 +52,8 @@ class Alert(msgspec.Struct, frozen=True):
     """
     covers: tuple[str, ...] = ()
     """The keys of other problems that keep this alert open if they outlast it, instead of raising their own."""
+    count: int = 0
+    """The number of failed jobs, or 0 for another problem. An open alert keeps the lowest count since its last message."""
 
 
 class AlertState(msgspec.Struct):
@@ -72,7 +76,8 @@ class AlertState(msgspec.Struct):
     def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
         """Queue an alert for each new problem, and a "resolved" message for each problem that has gone.
 
-        - `problems`: the current problems, most urgent first. A problem gets a second alert if it becomes critical.
+        - `problems`: the current problems, most urgent first. A problem gets another alert if it becomes critical, or
+          if its count grows tenfold.
         - `ongoing`: the keys of problems that may still exist although `problems` does not list them. They get no
           "resolved" message.
         - `threshold`: the lowest severity to report. A problem that drops below it counts as resolved, and is reported
@@ -96,10 +101,11 @@ class AlertState(msgspec.Struct):
         self._recover_absent(present, {problem.key: problem.severity for problem in problems}, now)
 
     def _covering_alerts(self, problems: Sequence[Alert]) -> dict[str, str]:
-        """Update what the open alerts cover, and return the alert's key for each covered problem."""
+        """Update what the open alerts cover and count, and return the alert's key for each covered problem."""
         for problem in problems:
             if earlier := self.announced.get(problem.key):
-                self.announced[problem.key] = replace(earlier, covers=problem.covers)
+                count = min(filter(None, (earlier.count, problem.count)), default=0)
+                self.announced[problem.key] = replace(earlier, covers=problem.covers, count=count)
         return {key: alert.key for alert in self.announced.values() for key in alert.covers}
 
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
@@ -121,9 +127,11 @@ class AlertState(msgspec.Struct):
         return held_back
 
     def _needs_alert(self, problem: Alert) -> bool:
-        """Return whether this problem needs an alert: none was sent for it yet, or it has since become critical."""
+        """Return whether this problem needs an alert: none was sent for it yet, or it has become much worse."""
         earlier = self.announced.get(problem.key)
-        return earlier is None or (problem.severity == "critical" and earlier.severity != "critical")
+        if earlier is None or (problem.severity == "critical" and earlier.severity != "critical"):
+            return True
+        return problem.count >= GROWTH_FACTOR * earlier.count > 0
 
     def _announce(self, alert: Alert) -> None:
         self.first_seen.pop(alert.key, None)

@@ -66,14 +66,16 @@ COLUMNS = (
     *("wait_us", "run_us"),
     *(f"wait_{n}" for n in range(BUCKETS)),
     *(f"run_{n}" for n in range(BUCKETS)),
-    "excused",
+    *("excused", "expired"),
     *("wait_max_us", "run_max_us"),
 )
 """The name of each counter in a statistics row. These are also the columns of the database table."""
 EXCUSED_INDEX = COLUMNS.index("excused")
 """The position in `COLUMNS` of the counter for errors that tasks raise on purpose (`Reject` and `RetryLater`)."""
-WAIT_MAX = EXCUSED_INDEX + 1
-RUN_MAX = EXCUSED_INDEX + 2
+EXPIRED_INDEX = COLUMNS.index("expired")
+"""The position of the counter for expired jobs, which also count as cancelled."""
+WAIT_MAX = EXPIRED_INDEX + 1
+RUN_MAX = EXPIRED_INDEX + 2
 """The index of the longest run time in a row of statistics counters.
 
 `WAIT_MAX` is the index of the longest wait in the queue. Both come last in the row, because merging rows takes their

@@ -5,8 +5,8 @@ all. Rows are always written in the same order, so two workers that update the s
 
 The outcome of a run is counted in the transaction that saves it, so no count is lost when a worker is killed. To avoid
 waiting for locks, that transaction only inserts one row per queue and task into the table `ran`. The next worker that
-writes statistics adds those rows to the totals. Durations are collected in the worker's memory, so the last second of
-them can be lost.
+writes statistics adds those rows to the totals. Durations and expiries are collected in the worker's memory, so the last
+second of them can be lost.
 """
 
 from __future__ import annotations

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from enum import StrEnum, auto
 from typing import NamedTuple, Protocol
 
+from relet.rules.monitoring.losses import Outcomes
 from relet.store.port.metrics import HealthRow
 from relet.store.port.rows import ScheduleRow
 
@@ -13,6 +14,8 @@ MAX_STUCK_JOBS = 1_000
 """The maximum number of stuck jobs to load. It applies separately to each reason for being stuck."""
 MAX_FAILED_JOBS = 10_000
 """The maximum number of dead letters to group by cause, and of jobs of each state to search for retries."""
+MAX_ARRIVALS = 100_000
+"""The maximum number of a priority's newest ready jobs to count or pass, in a queue whose jobs are late."""
 
 
 class StuckReason(StrEnum):
@@ -58,6 +61,7 @@ class RunningJob(NamedTuple):
     progress_at: int
     """When the run last reported progress or finished a step. It is the claim's time if the run has done neither."""
     timeout_us: int | None
+    ready_at: int
 
 
 class FailedJob(NamedTuple):
@@ -72,6 +76,8 @@ class FailedJob(NamedTuple):
     """The queue of a job that is being retried."""
     claimed_at: int | None = None
     """When the job's next attempt began, if it is running."""
+    is_rejected: bool = False
+    """Whether the job is dead because its task raised `Reject`."""
 
 
 class TaskActivity(NamedTuple):
@@ -83,6 +89,24 @@ class TaskActivity(NamedTuple):
     succeeded_at: int
     failing_since: int | None
     """The beginning of the current series of failed runs."""
+
+
+class LateTask(NamedTuple):
+    """A task whose ready jobs of one priority have waited for long."""
+
+    task: str
+    rank: int
+    ready_at: int
+    """When the oldest of the examined jobs became ready."""
+
+
+class Throughput(NamedTuple):
+    """The runs of a queue that have ended in some period, and its jobs that were cancelled."""
+
+    ended: int
+    prompt: int
+    """How many of them are known to have waited for at most half an hour."""
+    run_us: int
 
 
 class BlockedKey(NamedTuple):
@@ -116,13 +140,19 @@ class ProblemFacts(NamedTuple):
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
     schedules: list[ScheduleRow]
-    """The schedules that have not been stopped by an operator. They are loaded without their unfinished jobs."""
+    """The schedules that have not been stopped by an operator. Only those that have missed due times are loaded
+    with their unfinished jobs.
+    """
+    paused_schedules: list[ScheduleRow]
+    """The schedules that are paused without a reason, and whose next due time has passed."""
     code_waits: list[StuckJobs]
     """The jobs that wait for a worker with newer code, by task."""
     activity: list[TaskActivity]
     dead: list[FailedJob]
     """The newest unresolved dead letters since `old_dead_until`."""
     retrying: list[FailedJob]
+    losing_tasks: dict[str, int]
+    """The tasks of which jobs have died or expired in this hour or the last, each with its number of expired jobs."""
 
 
 class ProblemInsights(Protocol):
@@ -142,6 +172,32 @@ class ProblemInsights(Protocol):
 
     def keys_blocked_by(self, job_ids: Sequence[bytes]) -> list[BlockedKey]:
         """Return the order keys and limit keys that have waiting jobs, and that these jobs alone fully occupy."""
+        ...
+
+    def task_outcomes(self, task: str, queues: Sequence[str]) -> list[Outcomes]:
+        """Return how a task's jobs have ended, oldest first: by minute for this hour and the last, and by hour for a day.
+
+        Periods in which no job has succeeded, died or expired are left out.
+        """
+        ...
+
+    def queue_resumed_at(self, queue: str) -> int:
+        """Return when the last pause of a queue that is not paused ended, or 0 if that is unknown."""
+        ...
+
+    def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
+        """Return the tasks of the jobs that have been ready since `until_at` or longer.
+
+        Only the first and the last of these jobs of each priority are examined.
+        """
+        ...
+
+    def count_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> int:
+        """Count the ready jobs of these ranks that have become ready since a time. Counting may stop at `cap`."""
+        ...
+
+    def throughput(self, queue: str, since_at: int) -> Throughput:
+        """Sum up a queue's runs since a time, which must be a whole minute."""
         ...
 
     def unreleased_jobs(self, cap: int) -> dict[str, int]:

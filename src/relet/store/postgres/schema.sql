@@ -282,7 +282,8 @@ create table relet.queue (
     closed_by text,
     close_reason text,
     fair integer not null default 0,    -- 1 if positions are assigned by fair sharing.
-    reopen_at bigint                    -- Null if the queue stays closed until an operator opens it.
+    reopen_at bigint,                   -- Null if the queue stays closed until an operator opens it.
+    resumed_at bigint                   -- When the last pause ended.
 );
 
 -- A role that one worker holds at a time. The other workers that name the seat are on standby.
@@ -990,6 +991,7 @@ create table relet.figure (
     ran_at bigint,                      -- When a run last ended.
     succeeded_at bigint,                -- When a run last succeeded.
     failing_since bigint,               -- The beginning of the current series of failed runs.
+    expired bigint not null default 0,  -- How many of the cancelled jobs had expired.
     primary key (step_us, at, queue, task)
 ) with (
     fillfactor = 50,

@@ -3,28 +3,38 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from relet.job.job import options_of
 from relet.job.newer_code import MAX_DELAY_US
 from relet.rules.limits.keyed_limits import FOREVER
-from relet.runtime.clock import FAR_FUTURE
+from relet.rules.monitoring.losses import Outcomes
+from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.db.contention import StoreMethods
-from relet.store.db.db_connection import Row, Tx
+from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.metrics.health import QUEUE, read_all_health
 from relet.store.port.metrics import ALL
 from relet.store.port.problems import (
+    MAX_ARRIVALS,
     MAX_FAILED_JOBS,
     MAX_STUCK_JOBS,
     BlockedKey,
     FailedJob,
+    LateTask,
     ProblemFacts,
     RunningJob,
     StuckJobs,
     StuckReason,
     TaskActivity,
+    Throughput,
 )
+from relet.store.port.rows import ScheduleRow
 from relet.store.schedules.reading import schedule_row_of, with_dormancy
+
+MAX_LOSING_TASKS = 50
+MAX_LANES = 10
+LANE_SAMPLE = 1_000
+"""How many jobs are examined at each end of a lane, which is the ready jobs of one queue and priority."""
 
 
 class ProblemReading(StoreMethods):
@@ -34,10 +44,12 @@ class ProblemReading(StoreMethods):
         failed_cap = min(cap, MAX_FAILED_JOBS)
         with self._db.read() as tx:
             worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, old_dead_until = tx.all("problem_times")[0]
-            dead = tx.all("cause_failures", since_at=old_dead_until + 1, until_at=FAR_FUTURE, cap=failed_cap)
+            dead = tx.all("problem_dead_jobs", since_at=old_dead_until + 1, cap=failed_cap)
             retrying = tx.all("problem_retrying_jobs", cap=failed_cap, limit=MAX_STUCK_JOBS)
             retrying += tx.all("problem_retrying_flows", cap=failed_cap, limit=MAX_STUCK_JOBS)
             schedule_rows = [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)]
+            paused = [schedule_row_of(row) for row in tx.all("problem_paused_schedules", limit=schedules)]
+            losing = tx.all("problem_losing_tasks", since_at=_last_hour(now_in(tx)), limit=MAX_LOSING_TASKS)
             return ProblemFacts(
                 worker_seen_at=worker_seen_at,
                 oldest_dead_at=oldest_dead_at,
@@ -51,11 +63,16 @@ class ProblemReading(StoreMethods):
                 failing={
                     name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL
                 },
-                schedules=with_dormancy(tx, schedule_rows),
+                schedules=with_dormancy(tx, _with_blocking_runs(tx, schedule_rows)),
+                paused_schedules=with_dormancy(tx, paused),
                 code_waits=_by_name(_code_waits(tx, cap)),
                 activity=[TaskActivity(*row) for row in tx.all("problem_activity")],
-                dead=[FailedJob(job_id, task, error, at, at) for job_id, task, error, at in dead],
+                dead=[
+                    FailedJob(job, task, error, at, at, "", None, bool(rejected))
+                    for job, task, error, at, rejected in dead
+                ],
                 retrying=[FailedJob(*row) for row in retrying],
+                losing_tasks=dict(losing),
             )
 
     def running_jobs(self, limit: int) -> list[RunningJob]:
@@ -64,10 +81,10 @@ class ProblemReading(StoreMethods):
             # Workers may disagree during a deploy. Sorting makes the longest timeout of a task win.
             timeouts = dict(sorted(item for (text,) in tx.all("problem_timeouts") for item in json.loads(text).items()))
         runs: list[RunningJob] = []
-        for job_id, task, queue, worker, claimed_at, reported_at, step_at, options in rows:
+        for job_id, task, queue, worker, claimed_at, reported_at, step_at, options, ready_at in rows:
             progress_at = max(claimed_at, reported_at or 0, step_at or 0)
             timeout_us = options_of(options).timeout_us or timeouts.get(task)
-            runs.append(RunningJob(job_id, task, queue, worker, claimed_at, progress_at, timeout_us))
+            runs.append(RunningJob(job_id, task, queue, worker, claimed_at, progress_at, timeout_us, ready_at))
         return runs
 
     def keys_blocked_by(self, job_ids: Sequence[bytes]) -> list[BlockedKey]:
@@ -85,6 +102,49 @@ class ProblemReading(StoreMethods):
             if len(jobs) >= slots
         ]
 
+    def task_outcomes(self, task: str, queues: Sequence[str]) -> list[Outcomes]:
+        with self._db.read() as tx:
+            now = now_in(tx)
+            hour_at = _last_hour(now)
+            params = [
+                {"queue": queue, "task": task, "step_us": step_us, "since_at": since_at, "until_at": until_at}
+                for step_us, since_at, until_at in ((HOUR, hour_at - DAY, hour_at - HOUR), (MINUTE, hour_at, now))
+                for queue in queues
+            ]
+            rows = tx.each("problem_task_outcomes", params)
+        periods: dict[tuple[int, int], list[list[int]]] = {}
+        for at, step_us, *counts in rows:
+            periods.setdefault((at, step_us), []).append(counts)
+        return [Outcomes(*period, *map(sum, zip(*periods[period], strict=True))) for period in sorted(periods)]
+
+    def queue_resumed_at(self, queue: str) -> int:
+        return max((at for (at,) in self._read_rows("problem_queue_resumed", queue=queue)), default=0)
+
+    def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
+        late: list[LateTask] = []
+        with self._db.read() as tx:
+            for (rank,) in tx.all("problem_lanes", queue=queue, limit=MAX_LANES):
+                lane = {"queue": queue, "rank": rank, "until_at": until_at, "limit": LANE_SAMPLE}
+                if front := tx.all("problem_late_front", **lane):
+                    rows = [*front, *tx.all("problem_late_back", **lane, cap=MAX_ARRIVALS)]
+                    late += [LateTask(task, rank, ready_at) for task, ready_at in rows]
+        return late
+
+    def count_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> int:
+        total = 0
+        with self._db.read() as tx:
+            for rank in ranks:
+                lane = {"queue": queue, "rank": rank, "since_at": since_at}
+                # The statement reads up to its limit even if few jobs are new, so a short read comes first.
+                count = tx.all("problem_arrivals", **lane, limit=LANE_SAMPLE)[0][0]
+                if count == LANE_SAMPLE < cap:
+                    count = tx.all("problem_arrivals", **lane, limit=cap)[0][0]
+                total += count
+        return total
+
+    def throughput(self, queue: str, since_at: int) -> Throughput:
+        return Throughput(*self._read_rows("problem_throughput", queue=queue, since_at=since_at)[0])
+
     def unreleased_jobs(self, cap: int) -> dict[str, int]:
         return {row[0]: row[1] for row in self._read_rows("problem_unreleased_jobs", cap=cap)}
 
@@ -94,6 +154,20 @@ class ProblemReading(StoreMethods):
         return {
             name.removeprefix(QUEUE) for name, row in rows.items() if name.startswith(QUEUE) and row.standing.failing
         }
+
+
+def _last_hour(now: int) -> int:
+    """Return the beginning of the previous whole hour."""
+    return now // HOUR * HOUR - HOUR
+
+
+def _with_blocking_runs(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:
+    """Fill in the unfinished runs of the schedules that have missed due times since their last job."""
+    params = [{"schedule": row.definition.name} for row in rows if row.progress.missed]
+    live: dict[str, list[bytes]] = {}
+    for name, job_id, *_ in tx.each("firing_open", params) if params else ():
+        live.setdefault(name, []).append(job_id)
+    return [row._replace(live=tuple(live[row.definition.name])) if row.definition.name in live else row for row in rows]
 
 
 def _code_waits(tx: Tx, cap: int) -> Iterable[Row]:

@@ -132,13 +132,14 @@ update relet.queue set resume_at = 0 where name = :queue and paused_at is not nu
 
 -- name: queue_clear_expired_pause
 -- Clear the pause that `queue_expire_pause` has ended, unless another pause has replaced it.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null
+update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.now_us()
 where name = :queue and resume_at = 0;
 
 -- name: queue_resume
 -- End both the pause and the closure of a queue.
 update relet.queue
 set paused_at = null, paused_by = null, pause_reason = null, resume_at = null,
+    resumed_at = case when paused_at is null then resumed_at else relet.now_us() end,
     closed_at = null, closed_by = null, close_reason = null, reopen_at = null
 where name = :queue and (paused_at is not null or closed_at is not null);
 

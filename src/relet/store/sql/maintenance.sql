@@ -39,7 +39,7 @@ select min(n.at) from (
 
 -- name: resume_due
 -- Resume the queues whose pause has expired.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null
+update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.now_us()
 where resume_at is not null and resume_at <= relet.now_us()
 returning name;
 

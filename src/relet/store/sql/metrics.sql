@@ -8,12 +8,12 @@ insert into relet.figure (step_us, at, queue, task,
     succeeded, failed, dead, cancelled, snoozed, released, wait_us, run_us, wait_0, wait_1, wait_2, wait_3, wait_4,
     wait_5, wait_6, wait_7, wait_8, wait_9, wait_10, wait_11, wait_12, wait_13, wait_14, wait_15, wait_16, run_0,
     run_1, run_2, run_3, run_4, run_5, run_6, run_7, run_8, run_9, run_10, run_11, run_12, run_13, run_14, run_15,
-    run_16, excused, wait_max_us, run_max_us, ran_at, succeeded_at, failing_since)
+    run_16, excused, expired, wait_max_us, run_max_us, ran_at, succeeded_at, failing_since)
 select s.step_us, case when s.step_us = 0 then 0 else relet.now_us() / s.step_us * s.step_us end, :queue, :task,
        :succeeded, :failed, :dead, :cancelled, :snoozed, :released, :wait_us, :run_us, :wait_0, :wait_1, :wait_2,
        :wait_3, :wait_4, :wait_5, :wait_6, :wait_7, :wait_8, :wait_9, :wait_10, :wait_11, :wait_12, :wait_13,
        :wait_14, :wait_15, :wait_16, :run_0, :run_1, :run_2, :run_3, :run_4, :run_5, :run_6, :run_7, :run_8, :run_9,
-       :run_10, :run_11, :run_12, :run_13, :run_14, :run_15, :run_16, :excused, :wait_max_us, :run_max_us,
+       :run_10, :run_11, :run_12, :run_13, :run_14, :run_15, :run_16, :excused, :expired, :wait_max_us, :run_max_us,
        case when :succeeded + :failed + :dead + :snoozed + :released > 0 then relet.now_us() end,
        case when :succeeded > 0 then relet.now_us() end,
        case when :succeeded = 0 and :failed + :dead > 0 then relet.now_us() end
@@ -42,7 +42,7 @@ on conflict (step_us, at, queue, task) do update set
     run_11 = relet.figure.run_11 + excluded.run_11, run_12 = relet.figure.run_12 + excluded.run_12,
     run_13 = relet.figure.run_13 + excluded.run_13, run_14 = relet.figure.run_14 + excluded.run_14,
     run_15 = relet.figure.run_15 + excluded.run_15, run_16 = relet.figure.run_16 + excluded.run_16,
-    excused = relet.figure.excused + excluded.excused,
+    excused = relet.figure.excused + excluded.excused, expired = relet.figure.expired + excluded.expired,
     ran_at = coalesce(excluded.ran_at, relet.figure.ran_at),
     succeeded_at = coalesce(excluded.succeeded_at, relet.figure.succeeded_at),
     failing_since = case when excluded.succeeded > 0 or excluded.ran_at > relet.figure.ran_at + 600000000
@@ -102,7 +102,7 @@ select f.at / :span_us * :span_us, case when :n = 1 then f.queue else '' end, ca
        cast(sum(f.run_8) as bigint), cast(sum(f.run_9) as bigint), cast(sum(f.run_10) as bigint),
        cast(sum(f.run_11) as bigint), cast(sum(f.run_12) as bigint), cast(sum(f.run_13) as bigint),
        cast(sum(f.run_14) as bigint), cast(sum(f.run_15) as bigint), cast(sum(f.run_16) as bigint), cast(sum(f.excused) as bigint),
-       max(f.wait_max_us), max(f.run_max_us)
+       cast(sum(f.expired) as bigint), max(f.wait_max_us), max(f.run_max_us)
 from relet.figure f
 where f.step_us = :step_us and f.at >= :since_at and (:queue = '' or f.queue = :queue) and (:task = '' or f.task = :task)
 group by 1, 2, 3 order by 1, 2, 3;

@@ -85,16 +85,38 @@ select coalesce((select max(case when s.ended_at < s.renewed_at + s.lease_us the
        coalesce((select d.at from relet.done_last d where d.what = 'old dead letters'), 0);
 
 -- name: problem_schedules
--- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, and
--- then the ones that are due soonest.
+-- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, then
+-- those that skip due times, and then the ones that are due soonest.
 select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
        s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
        s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
        s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
 from relet.schedule s
 where s.paused_at is null and (s.disabled_at is null or s.disabled_by = 'relet')
-order by case when s.disabled_at is not null or s.failures > 0 then 0 else 1 end, coalesce(s.pending_at, s.next_at, 0), s.name
+order by case when s.disabled_at is not null or s.failures > 0 then 0 when s.missed > 0 then 1 else 2 end,
+         coalesce(s.pending_at, s.next_at, 0), s.name
 limit :limit;
+
+-- name: problem_paused_schedules
+-- Return the schedules that are paused without a reason and have been due since, with the same columns.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s
+where s.paused_at is not null and coalesce(s.pause_reason, '') = '' and s.disabled_at is null
+  and s.next_at <= (select relet.now_us())
+order by s.next_at, s.name
+limit :limit;
+
+-- name: problem_dead_jobs
+-- Return the newest unresolved dead letters since a time (index dead_failed, backwards), and whether each was rejected.
+select d.job_id, d.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at,
+       d.reason = 'rejected'
+from (select job_id, error, failed_at, reason, coalesce(task, (select j.task from relet.job j where j.id = job_id)) as task
+      from relet.dead where resolved = 0 and failed_at >= :since_at order by failed_at desc limit :cap) d
+where d.task is not null
+order by d.failed_at desc, d.job_id desc;
 
 -- name: problem_released_jobs
 -- Return the released jobs among the next `:cap` of each state, if they have ever waited for a worker with newer code.
@@ -118,6 +140,20 @@ select f.queue, f.task, coalesce(max(f.ran_at), 0), coalesce(max(f.succeeded_at)
     where step_us = (select 60000000 from relet.session s where s.timeouts is null limit 1)
       and succeeded + failed + dead + snoozed + released > 0) f
 group by f.queue, f.task;
+
+-- name: problem_losing_tasks
+-- Return the tasks of which jobs have died or expired in the hours since a time, the worst first (primary key).
+select f.task, cast(sum(f.expired) as bigint) from relet.figure f
+where f.step_us = 3600000000 and f.at >= :since_at and f.dead + f.expired > 0
+group by f.task order by sum(f.dead + f.expired) desc, f.task limit :limit;
+
+-- name: problem_task_outcomes
+-- Return how the jobs of a task in one queue have ended, for each period of one length in a range (primary key).
+with recursive period(at) as (
+    select cast(:since_at as bigint) union all select at + :step_us from period where at + :step_us <= :until_at)
+select f.at, f.step_us, f.succeeded, f.dead, f.expired from period p
+lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue and f.task = :task
+where f.succeeded + f.dead + f.expired > 0;
 
 -- name: problem_retrying_jobs
 -- Return the jobs whose last attempt failed, among the next `:cap` of each state. For a job that a breaker has
@@ -154,7 +190,7 @@ limit :limit;
 -- counts as recent. A flow makes progress with each step that ends.
 select u.job_id, j.task, u.queue, s.worker, u.claimed_at,
        case when u.percent is not null then coalesce(u.progress_at, relet.now_us()) end,
-       (select max(t.ended_at) from relet.step t where t.job_id = u.job_id), j.options
+       (select max(t.ended_at) from relet.step t where t.job_id = u.job_id), j.options, coalesce(u.ready_at, u.claimed_at)
 from (select * from (select * from relet.running order by job_id) r order by r.claimed_at limit :limit) u
 lookup join relet.job j on j.id = u.job_id
 lookup join relet.session s on s.id = u.session_id
@@ -200,3 +236,51 @@ select d.queue, min(d.due_at) from (
     from (select limit_name, key, next_at from relet.gate where next_at <= (select relet.now_us()) limit :cap) g) d
 where d.queue is not null and d.due_at <= (select relet.now_us())
 group by d.queue;
+
+-- The next statements examine one queue whose jobs have waited for long. A lane is the ready jobs of one priority.
+
+-- name: problem_queue_resumed
+-- Return when a queue's last pause ended, also if maintenance has not cleared that pause yet.
+select coalesce(nullif(q.resume_at, 0), q.resumed_at, 0) from relet.queue q where q.name = :queue;
+
+-- name: problem_lanes
+-- Return the ranks of a queue's ready jobs, the lowest priority first (one primary key probe for each).
+with recursive lane(rank, n) as (
+    select (select max(r.rank) from relet.ready r where r.queue = :queue), 1
+    union all
+    select (select max(r.rank) from relet.ready r where r.queue = :queue and r.rank < p.rank), p.n + 1
+    from lane p where p.rank is not null and p.n < :limit)
+select l.rank from lane l where l.rank is not null;
+
+-- name: problem_late_front
+-- Return, by task, the longest wait among the first jobs of a lane that were ready by `:until_at` (primary key).
+select r.task, min(r.ready_at)
+from (select task, ready_at from relet.ready where queue = :queue and rank = :rank order by seq limit :limit) r
+where r.ready_at <= :until_at group by r.task;
+
+-- name: problem_late_back
+-- Do the same for the last jobs that were ready by then. At most `:cap` newer jobs are passed.
+select l.task, min(l.ready_at) from (
+    select r.task, r.ready_at
+    from (select task, ready_at from relet.ready where queue = :queue and rank = :rank order by seq desc limit :cap) r
+    where r.ready_at <= :until_at limit :limit) l
+group by l.task;
+
+-- name: problem_arrivals
+-- Count the jobs that have become ready since a time, among the last jobs of a lane (primary key, backwards).
+select count(*)
+from (select ready_at from relet.ready where queue = :queue and rank = :rank order by seq desc limit :limit) r
+where r.ready_at >= :since_at;
+
+-- name: problem_throughput
+-- Sum up the runs of a queue that have ended in the minutes since a time (primary key): all of them, those known to
+-- have waited for at most half an hour, and their total duration.
+with recursive period(at) as (
+    select cast(:since_at as bigint) union all select at + 60000000 from period where at + 60000000 <= (select relet.now_us()))
+select cast(coalesce(sum(f.succeeded + f.failed + f.dead + f.cancelled + f.snoozed + f.released), 0) as bigint),
+       cast(coalesce(sum(f.wait_0 + f.wait_1 + f.wait_2 + f.wait_3 + f.wait_4 + f.wait_5 + f.wait_6 + f.wait_7 + f.wait_8
+                         + f.wait_9 + f.wait_10 + f.wait_11 + f.wait_12 + f.wait_13 + f.wait_14 + f.wait_15), 0) as bigint),
+       cast(coalesce(sum(f.run_us), 0) as bigint)
+from period p
+lookup join relet.figure f on f.step_us = 60000000 and f.at = p.at and f.queue = :queue
+where f.step_us > 0;

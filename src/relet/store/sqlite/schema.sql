@@ -239,7 +239,8 @@ create table relet_queue (
     closed_by text,
     close_reason text,
     fair integer not null default 0,    -- 1 if positions are assigned by fair sharing.
-    reopen_at integer                   -- Null if the queue stays closed until an operator opens it.
+    reopen_at integer,                  -- Null if the queue stays closed until an operator opens it.
+    resumed_at integer                  -- When the last pause ended.
 ) without rowid, strict;
 
 -- A role that one worker holds at a time. The other workers that name the seat are on standby.
@@ -850,6 +851,7 @@ create table relet_figure (
     ran_at integer,                     -- When a run last ended.
     succeeded_at integer,               -- When a run last succeeded.
     failing_since integer,              -- The beginning of the current series of failed runs.
+    expired integer not null default 0, -- How many of the cancelled jobs had expired.
     primary key (step_us, at, queue, task)
 ) without rowid, strict;
 

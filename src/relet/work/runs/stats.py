@@ -20,6 +20,7 @@ from relet.rules.monitoring.run_stats import (
     ERRORS,
     EXCUSED,
     EXCUSED_INDEX,
+    EXPIRED_INDEX,
     RUN,
     RUN_MAX,
     RUN_US,
@@ -100,6 +101,7 @@ class WorkerRunStats:
             self._totals[column] += len(took)
             saved[column] += len(took) if written else 0
         if min(took) < 0:  # A negative duration marks a run that never started.
+            row[EXPIRED_INDEX] += len(took) if ended is Ended.EXPIRE else 0
             waited = [wait for wait, run in zip(waited, took, strict=True) if run >= 0]
         _add_durations(row, RUN_US, RUN, RUN_MAX, sorted(took))
         _add_durations(row, WAIT_US, WAIT, WAIT_MAX, sorted(waited))

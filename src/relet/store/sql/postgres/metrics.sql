@@ -5,8 +5,8 @@
 insert into relet.figure as f (step_us, at, queue, task,
     succeeded, failed, dead, cancelled, snoozed, released, wait_us, run_us, wait_0, wait_1, wait_2, wait_3, wait_4, wait_5,
     wait_6, wait_7, wait_8, wait_9, wait_10, wait_11, wait_12, wait_13, wait_14, wait_15, wait_16, run_0, run_1, run_2, run_3,
-    run_4, run_5, run_6, run_7, run_8, run_9, run_10, run_11, run_12, run_13, run_14, run_15, run_16, excused, wait_max_us,
-    run_max_us, ran_at, succeeded_at, failing_since)
+    run_4, run_5, run_6, run_7, run_8, run_9, run_10, run_11, run_12, run_13, run_14, run_15, run_16, excused, expired,
+    wait_max_us, run_max_us, ran_at, succeeded_at, failing_since)
 select s.step_us, s.at, e.*,
        case when e.succeeded + e.failed + e.dead + e.snoozed + e.released > 0 then (select relet.now_us()) end,
        case when e.succeeded > 0 then (select relet.now_us()) end,
@@ -18,8 +18,8 @@ from unnest(:queue_texts, :task_texts,
     :wait_10_integers, :wait_11_integers, :wait_12_integers, :wait_13_integers, :wait_14_integers, :wait_15_integers,
     :wait_16_integers, :run_0_integers, :run_1_integers, :run_2_integers, :run_3_integers, :run_4_integers, :run_5_integers,
     :run_6_integers, :run_7_integers, :run_8_integers, :run_9_integers, :run_10_integers, :run_11_integers, :run_12_integers,
-    :run_13_integers, :run_14_integers, :run_15_integers, :run_16_integers, :excused_integers, :wait_max_us_integers,
-    :run_max_us_integers) e(queue, task, succeeded, failed, dead, cancelled, snoozed, released)
+    :run_13_integers, :run_14_integers, :run_15_integers, :run_16_integers, :excused_integers, :expired_integers,
+    :wait_max_us_integers, :run_max_us_integers) e(queue, task, succeeded, failed, dead, cancelled, snoozed, released)
 -- The join is lateral, so that rows are locked in array order, each together with its three time buckets.
 cross join lateral (
     select s.step_us, coalesce((select relet.now_us()) / nullif(s.step_us, 0) * s.step_us, 0) as at, e.queue
@@ -39,7 +39,7 @@ on conflict (step_us, at, queue, task) do update set
     run_7 = f.run_7 + excluded.run_7, run_8 = f.run_8 + excluded.run_8, run_9 = f.run_9 + excluded.run_9,
     run_10 = f.run_10 + excluded.run_10, run_11 = f.run_11 + excluded.run_11, run_12 = f.run_12 + excluded.run_12,
     run_13 = f.run_13 + excluded.run_13, run_14 = f.run_14 + excluded.run_14, run_15 = f.run_15 + excluded.run_15,
-    run_16 = f.run_16 + excluded.run_16, excused = f.excused + excluded.excused,
+    run_16 = f.run_16 + excluded.run_16, excused = f.excused + excluded.excused, expired = f.expired + excluded.expired,
     ran_at = coalesce(excluded.ran_at, f.ran_at), succeeded_at = coalesce(excluded.succeeded_at, f.succeeded_at),
     failing_since = case when excluded.succeeded > 0 or excluded.ran_at > f.ran_at + 600000000
                          then excluded.failing_since else coalesce(f.failing_since, excluded.failing_since) end,
