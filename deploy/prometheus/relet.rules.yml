@@ -38,6 +38,22 @@ groups:
           summary: "A job in queue {{ $labels.queue }} has been ready for {{ $value | humanizeDuration }}."
           description: "Run relet status to see whether a worker serves the queue."
 
+      - alert: ReletWorkIsLate
+        expr: max by (kind, subject) (relet_problem{severity="warning", kind=~"backlog|long_run|schedule_overdue"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs are late, or a routine misses its runs: {{ $labels.kind }} {{ $labels.subject }}"
+          description: "Run relet status to see what holds them."
+
+      - alert: ReletJobsExpire
+        expr: max by (subject) (relet_problem{severity="warning", kind="jobs_failing", subject=~".+/expired"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most jobs of a task expire before they start: {{ $labels.subject }}"
+          description: "Run relet status. Start more workers, or raise the task's priority."
+
       - alert: ReletRunsFail
         expr: |
           sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"failed|dead"}[10m])))
@@ -131,5 +147,5 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Work has stopped: {{ $labels.kind }} {{ $labels.subject }}"
+          summary: "Work has stopped or is being lost: {{ $labels.kind }} {{ $labels.subject }}"
           description: "Run relet status to see the next step."

@@ -322,7 +322,7 @@ HARMFUL = {
     ),
     "priorities starve a task": Situation(partial(urgent_jobs_come_first, task="export"), "warning", "jobs of export"),
     "an old dead letter and a new outage": Situation(
-        old_dead_letter_meets_an_outage, "warning warning", "14 jobs of charge failed permanently: ValueError: missing"
+        old_dead_letter_meets_an_outage, "warning warning", "permanently: ValueError: missing 'api_key'"
     ),
     "every code expires": Situation(partial(codes_expire, expire=2, succeed=0), "critical", "100% of its jobs"),
     "a routine fails at every try": Situation(routine_is_retried, "warning", "skipped 1 due time"),

@@ -5,6 +5,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import timedelta
+from functools import partial
 
 import pytest
 from starlette.testclient import TestClient
@@ -12,7 +13,10 @@ from starlette.testclient import TestClient
 from relet import App
 from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import NotFound, UsageError
+from relet.job.job import NewJob
 from relet.maintain.store_alerts import StoreWatch
+from relet.operations.doctor.examine import read_doctor_input
+from relet.operations.doctor.problems import check_problems
 from relet.operations.problems.failure_groups import MAX_CAUSES_PER_TASK
 from relet.runtime.events import silent
 from relet.store.open import open_store
@@ -66,6 +70,31 @@ def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_onc
 
     assert severities(pager) == [*alerts.split(), "resolved"], bodies(pager)
     assert len({event["dedup_key"] for event in bodies(pager)}) == 1
+
+
+@sqlite_only
+@pytest.mark.parametrize(
+    "name",
+    ["three dead letters", "a backlog stays long", "most codes expire", "a forgotten routine", "a routine hangs"],
+)
+def test_doctor_shows_an_advisory_warning_as_a_note(shop: BusyShop, name: str):
+    SITUATIONS[name].play(shop)
+    findings = list(check_problems(read_doctor_input(shop.store, shop.app.settings, shop.clock)))
+    assert shop.problems()[0].severity == "warning"
+    assert {finding.level for finding in findings if finding.problem} == {"note"}
+
+
+def test_arrivals_are_estimated_from_a_sample_among_the_jobs_of_other_queues(shop: BusyShop):
+    shop.enqueue(10)
+    shop.advance(MINUTE)
+    since_at = shop.store.now()
+    for _ in range(3):
+        shop.store.enqueue([NewJob(job_id, "work") for job_id in shop.ids.jobs(500)])
+        shop.store.enqueue([NewJob(job_id, "work", "other") for job_id in shop.ids.jobs(200)])
+    ranks = [late.rank for late in shop.store.insights.late_tasks("default", since_at - 1)][:1]
+    estimate = partial(shop.store.insights.estimate_arrivals, "default", ranks, since_at)
+    assert estimate(900) == 900
+    assert estimate(5_000) == pytest.approx(1_500, rel=0.1)
 
 
 @sqlite_only

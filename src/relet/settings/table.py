@@ -290,7 +290,7 @@ TABLE: tuple[Setting, ...] = (
         "alert_after",
         kinds.DURATION,
         300 * SECOND,
-        "How long due jobs may wait without a start, a task may fail without a success, or the store may be "
+        "How long due jobs may wait without a start, most jobs of a task may fail or expire, or the store may be "
         "unreachable, before a critical alert is sent.",
         at_least(SECOND, "must be at least 1s"),
     ),

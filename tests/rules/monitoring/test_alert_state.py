@@ -1,5 +1,7 @@
 """Test when a channel queues an alert and its "resolved" message."""
 
+from msgspec.structs import replace
+
 from relet.clock import DAY, HOUR, MINUTE
 from relet.rules.monitoring.alerts import MAX_UNSENT, Alert, AlertState
 
@@ -35,3 +37,17 @@ def test_recovery_alert_is_created_even_if_the_clock_was_set_back() -> None:
     state.observe([], (), "warning", NOW + 2 * MINUTE)
     observe_for_a_minute(state, NOW - DAY)
     assert [alert.ended_at for alert in state.unsent] == [None, NOW - DAY]
+
+
+def test_open_alert_is_sent_again_when_its_lowest_count_has_grown_tenfold() -> None:
+    state = AlertState()
+    for step, count in enumerate((3, 29, 30, 299, 2, 19, 20)):
+        observe_for_a_minute(state, NOW + step * HOUR, replace(PROBLEM, count=count))
+    assert [alert.count for alert in state.unsent] == [3, 30, 20]
+
+
+def test_open_alert_of_an_older_release_counts_from_the_first_check() -> None:
+    state = AlertState(announced={PROBLEM.key: PROBLEM})
+    for step, count in enumerate((50, 499, 500)):
+        observe_for_a_minute(state, NOW + step * HOUR, replace(PROBLEM, count=count))
+    assert [alert.count for alert in state.unsent] == [500]

@@ -13,7 +13,7 @@ from relet.records.queues import QueueInfo
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.limits.limits import parse_rates
 from relet.runtime.clock import HOUR, MINUTE
-from relet.store.port.problems import MAX_ARRIVALS, LateTask, Throughput
+from relet.store.port.problems import LateTask, Throughput
 
 LATE_US = HOUR
 FILL_US = 30 * MINUTE
@@ -97,8 +97,4 @@ def _is_shrinking(
     if left <= 0:
         return False
     enough = ceil(left / SHRINKING_RATIO)
-    if enough > MAX_ARRIVALS:
-        # So many jobs would take too long to count. Compare the same rates over a shorter time.
-        since_at = snapshot.now - (snapshot.now - since_at) * MAX_ARRIVALS // enough
-        enough = MAX_ARRIVALS
-    return snapshot.store.insights.count_arrivals(queue, {one.rank for one in late}, since_at, enough) < enough
+    return snapshot.store.insights.estimate_arrivals(queue, {one.rank for one in late}, since_at, enough) < enough

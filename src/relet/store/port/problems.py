@@ -14,8 +14,6 @@ MAX_STUCK_JOBS = 1_000
 """The maximum number of stuck jobs to load. It applies separately to each reason for being stuck."""
 MAX_FAILED_JOBS = 10_000
 """The maximum number of dead letters to group by cause, and of jobs of each state to search for retries."""
-MAX_ARRIVALS = 100_000
-"""The maximum number of a priority's newest ready jobs to count or pass, in a queue whose jobs are late."""
 
 
 class StuckReason(StrEnum):
@@ -192,8 +190,11 @@ class ProblemInsights(Protocol):
         """
         ...
 
-    def count_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> int:
-        """Count the ready jobs of these ranks that have become ready since a time. Counting may stop at `cap`."""
+    def estimate_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> float:
+        """Estimate how many ready jobs of these ranks have become ready since a time, up to about `cap` for each rank.
+
+        The result is exact if `cap` is at most 1,000, and otherwise comes from a sample of that size.
+        """
         ...
 
     def throughput(self, queue: str, since_at: int) -> Throughput:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable, Sequence
+from math import ceil
 
 from relet.job.job import options_of
 from relet.job.newer_code import MAX_DELAY_US
@@ -15,7 +16,6 @@ from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.metrics.health import QUEUE, read_all_health
 from relet.store.port.metrics import ALL
 from relet.store.port.problems import (
-    MAX_ARRIVALS,
     MAX_FAILED_JOBS,
     MAX_STUCK_JOBS,
     BlockedKey,
@@ -35,6 +35,7 @@ MAX_LOSING_TASKS = 50
 MAX_LANES = 10
 LANE_SAMPLE = 1_000
 """How many jobs are examined at each end of a lane, which is the ready jobs of one queue and priority."""
+SAMPLE_RANGES = 50
 
 
 class ProblemReading(StoreMethods):
@@ -45,7 +46,10 @@ class ProblemReading(StoreMethods):
         with self._db.read() as tx:
             worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, old_dead_until = tx.all("problem_times")[0]
             dead = tx.all("problem_dead_jobs", since_at=old_dead_until + 1, cap=failed_cap)
-            retrying = tx.all("problem_retrying_jobs", cap=failed_cap, limit=MAX_STUCK_JOBS)
+            ready_cap = cap if tx.all("problem_ready_was_claimed", cap=cap) else 0
+            retrying = tx.all(
+                "problem_retrying_jobs", cap=failed_cap, most=min(ready_cap, failed_cap), limit=MAX_STUCK_JOBS
+            )
             retrying += tx.all("problem_retrying_flows", cap=failed_cap, limit=MAX_STUCK_JOBS)
             schedule_rows = [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)]
             paused = [schedule_row_of(row) for row in tx.all("problem_paused_schedules", limit=schedules)]
@@ -65,7 +69,7 @@ class ProblemReading(StoreMethods):
                 },
                 schedules=with_dormancy(tx, _with_blocking_runs(tx, schedule_rows)),
                 paused_schedules=with_dormancy(tx, paused),
-                code_waits=_by_name(_code_waits(tx, cap)),
+                code_waits=_by_name(_code_waits(tx, cap, ready_cap)),
                 activity=[TaskActivity(*row) for row in tx.all("problem_activity")],
                 dead=[
                     FailedJob(job, task, error, at, at, "", None, bool(rejected))
@@ -126,20 +130,25 @@ class ProblemReading(StoreMethods):
             for (rank,) in tx.all("problem_lanes", queue=queue, limit=MAX_LANES):
                 lane = {"queue": queue, "rank": rank, "until_at": until_at, "limit": LANE_SAMPLE}
                 if front := tx.all("problem_late_front", **lane):
-                    rows = [*front, *tx.all("problem_late_back", **lane, cap=MAX_ARRIVALS)]
+                    seq, _ = tx.all("problem_lane_since", queue=queue, rank=rank, since_at=until_at + 1)[0]
+                    rows = [*front, *tx.all("problem_late_back", **lane, seq=seq)]
                     late += [LateTask(task, rank, ready_at) for task, ready_at in rows]
         return late
 
-    def count_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> int:
-        total = 0
+    def estimate_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> float:
+        total = 0.0
         with self._db.read() as tx:
             for rank in ranks:
                 lane = {"queue": queue, "rank": rank, "since_at": since_at}
-                # The statement reads up to its limit even if few jobs are new, so a short read comes first.
-                count = tx.all("problem_arrivals", **lane, limit=LANE_SAMPLE)[0][0]
-                if count == LANE_SAMPLE < cap:
-                    count = tx.all("problem_arrivals", **lane, limit=cap)[0][0]
-                total += count
+                first, past = tx.all("problem_lane_since", **lane)[0]
+                step = max(1, ceil((past - first) / SAMPLE_RANGES))
+                # Read such a share of the positions that `cap` jobs would leave `LANE_SAMPLE` of them in the sample.
+                part = min(step, ceil(step * LANE_SAMPLE / cap))
+                limit = ceil(cap * part / step)
+                found = tx.all(
+                    "problem_arrivals", **lane, seq=first, n=SAMPLE_RANGES, step=step, part=part, limit=limit
+                )
+                total += found[0][0] * step / part
         return total
 
     def throughput(self, queue: str, since_at: int) -> Throughput:
@@ -170,8 +179,8 @@ def _with_blocking_runs(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow
     return [row._replace(live=tuple(live[row.definition.name])) if row.definition.name in live else row for row in rows]
 
 
-def _code_waits(tx: Tx, cap: int) -> Iterable[Row]:
-    released = tx.all("problem_released_jobs", cap=cap, delay_us=MAX_DELAY_US, limit=MAX_STUCK_JOBS)
+def _code_waits(tx: Tx, cap: int, ready_cap: int) -> Iterable[Row]:
+    released = tx.all("problem_released_jobs", cap=cap, most=ready_cap, delay_us=MAX_DELAY_US, limit=MAX_STUCK_JOBS)
     for task, job_id, epoch, options in released:
         if wait := options_of(options).current_wait(epoch):
             yield task, job_id, wait.since_at

@@ -118,12 +118,17 @@ from (select job_id, error, failed_at, reason, coalesce(task, (select j.task fro
 where d.task is not null
 order by d.failed_at desc, d.job_id desc;
 
+-- name: problem_ready_was_claimed
+-- Return a row if one of the next `:cap` ready jobs was claimed before. If none was, as in a backfill, this one narrow
+-- scan saves the wider ones of `problem_released_jobs` and `problem_retrying_jobs`, which then get 0 for `:most`.
+select 1 from (select epoch from relet.ready limit :cap) r where r.epoch > 0 limit 1;
+
 -- name: problem_released_jobs
 -- Return the released jobs among the next `:cap` of each state, if they have ever waited for a worker with newer code.
 select c.task, c.job_id, c.epoch, j.options
 from (select * from (select task, job_id, epoch, releases from relet.scheduled
                      where run_at <= (select relet.now_us() + :delay_us) order by run_at limit :cap) s
-      union all select * from (select task, job_id, epoch, releases from relet.ready limit :cap) r
+      union all select * from (select task, job_id, epoch, releases from relet.ready limit :most) r where r.releases > 0
       union all select * from (select task, job_id, epoch, releases from relet.waiting limit :cap) w) c
 lookup join relet.job j on j.id = c.job_id
 where c.releases > 0 and j.options like '%"code_wait"%'
@@ -166,7 +171,8 @@ from (select job_id, attempt, cast(null as bigint) as claimed_at,
              case when breaker is null or attempt = 0 then epoch else (
                  select max(x.epoch) from relet.attempt x where x.job_id = s.job_id and x.outcome <> 'snooze') end as epoch
       from (select job_id, attempt, epoch, breaker from relet.scheduled where run_at is not null order by run_at limit :cap) s
-      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :cap) r
+      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :most) r
+                where r.attempt > 0
       union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.waiting limit :cap) w
       union all select job_id, attempt, claimed_at, epoch - 1 from relet.running) c
 lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
@@ -258,19 +264,37 @@ select r.task, min(r.ready_at)
 from (select task, ready_at from relet.ready where queue = :queue and rank = :rank order by seq limit :limit) r
 where r.ready_at <= :until_at group by r.task;
 
+-- name: problem_lane_since
+-- Return the range of a lane's positions whose jobs have become ready since a time. This is a binary search, with
+-- primary key probes. Positions from zero upwards are in the order of arrival, except between tenants who share fairly.
+with recursive bounds(low, high, past) as (
+    select cast(0 as bigint), t.past, t.past
+    from (select max(r.seq) + 1 as past from relet.ready r where r.queue = :queue and r.rank = :rank) t
+    union all
+    select case when (select r.ready_at from relet.ready r where r.queue = :queue and r.rank = :rank
+                        and r.seq >= low + (high - low) / 2 order by r.seq limit 1) < :since_at
+                then low + (high - low) / 2 + 1 else low end,
+           case when (select r.ready_at from relet.ready r where r.queue = :queue and r.rank = :rank
+                        and r.seq >= low + (high - low) / 2 order by r.seq limit 1) < :since_at
+                then high else low + (high - low) / 2 end, past
+    from bounds where low < high)
+select max(b.low), coalesce(max(b.past), 0) from bounds b;
+
 -- name: problem_late_back
--- Do the same for the last jobs that were ready by then. At most `:cap` newer jobs are passed.
-select l.task, min(l.ready_at) from (
-    select r.task, r.ready_at
-    from (select task, ready_at from relet.ready where queue = :queue and rank = :rank order by seq desc limit :cap) r
-    where r.ready_at <= :until_at limit :limit) l
-group by l.task;
+-- Do the same as `problem_late_front` for the last jobs before a position.
+select r.task, min(r.ready_at)
+from (select task, ready_at from relet.ready where queue = :queue and rank = :rank and seq < :seq
+      order by seq desc limit :limit) r
+where r.ready_at <= :until_at group by r.task;
 
 -- name: problem_arrivals
--- Count the jobs that have become ready since a time, among the last jobs of a lane (primary key, backwards).
-select count(*)
-from (select ready_at from relet.ready where queue = :queue and rank = :rank order by seq desc limit :limit) r
-where r.ready_at >= :since_at;
+-- Count up to `:limit` of a lane's jobs in `:n` ranges of positions, which are `:part` long and `:step` apart.
+with recursive sample(seq, n) as (
+    select cast(:seq as bigint), 1 union all select seq + :step, n + 1 from sample where n < :n)
+select count(*) from (
+    select 1 from sample s
+    lookup join relet.ready r on r.queue = :queue and r.rank = :rank and r.seq >= s.seq and r.seq < s.seq + :part
+    where r.ready_at >= :since_at limit :limit) c;
 
 -- name: problem_throughput
 -- Sum up the runs of a queue that have ended in the minutes since a time (primary key): all of them, those known to
