@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from relet.errors import Contended, UsageError
+from relet.errors import Contended, StoreUnavailable, UsageError
 
 if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
@@ -92,6 +92,10 @@ class DbConnection(Protocol):
         """Open a read-only transaction whose statements all see one snapshot."""
         ...
 
+    def single_write(self) -> AbstractContextManager[Tx]:
+        """Open a context for exactly one write statement, which is committed in the same round trip."""
+        ...
+
     def single_read(self) -> AbstractContextManager[Tx]:
         """Open a context for exactly one read statement, which takes only one round trip."""
         ...
@@ -158,6 +162,10 @@ class EventLoopDeadlock(SelfDeadlock):
 
     A later retry can succeed.
     """
+
+
+class NoFreeConnection(StoreUnavailable):
+    """A call has waited in vain for one of the connections that the setting `max_connections` allows."""
 
 
 class EnqueueGaveWay(BaseException):

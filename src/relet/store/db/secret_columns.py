@@ -143,7 +143,7 @@ TABLES = (
     Table("delivery", "id", SecretColumn("body", "delivery_body"), _DETAILS),
     Table("delivery_attempt", "delivery_id n", SecretColumn("answer", "delivery_tried")),
     Table("alert_channel", "name", SecretColumn("destination", "alert_channel_put")),
-    Table("adapter_value", "key field", SecretColumn("value", "adapter_value_put")),
+    Table("adapter_value", "key field", SecretColumn("value", "adapter_value_put adapter_value_add")),
     Table("once", "scope key", SecretColumn("answer", "once_end")),
     Table(
         "audit",
@@ -158,6 +158,7 @@ TABLES = (
 
 READ_MEMBERS = {
     "schedule_rows": (2, _DEFINITION),
+    "schedule_page": (2, _DEFINITION),
     "schedule_row": (2, _DEFINITION),
     "delivery_rows": (7, _DETAILS),
     "bulk_items": (2, _BACKUP),

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Collection, Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import Self
 
 import psycopg
 from psycopg import Notify
@@ -10,8 +14,9 @@ from psycopg.errors import Diagnostic
 from psycopg.pq import TransactionStatus
 
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
-from relet.store.connections.connectivity import ReconnectWindow
+from relet.store.connections.connectivity import IS_WORKER_THREAD, ReconnectWindow
 from relet.store.db.call_timer import current_timer
+from relet.store.port.values import Notification
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import (
     OpenedConnection,
@@ -20,6 +25,7 @@ from relet.store.postgres.connection import (
     has_dedicated_session,
     reset_session,
 )
+from relet.store.postgres.connection_limit import ConnectionLimit, Use, connection_limit
 from relet.store.postgres.failures import translate
 from relet.store.postgres.hosts import UNKNOWN, Hosts, hosts_of, restart_leases, timeline_of
 from relet.store.postgres.listener import DirectListener
@@ -36,23 +42,34 @@ The check is needed because a pooler keeps the client's connection open during a
 """
 HELD_NOTIFICATION = "RL001"
 """A custom SQLSTATE with which Relet's SQL functions tell the client: "send a NOTIFY after you commit"."""
+OWN_CHANNEL_LOCK = 1919249510
+"""The class of the advisory lock that a worker holds while it listens on its own channel."""
 
-
+_NAMED_LANE = re.compile(r"(now|backup) (-?[0-9]{1,10}) (.+)")
 _CLOCK = SystemClock()
+_ALREADY_IN_USE = nullcontext()
 
 
 class ReconnectingConnection:
     """Holds one connection to the primary and replaces it when necessary. Only one thread may use it at a time.
 
-    `reconnect_window` limits how long it waits for a server that has become unreachable.
+    `reconnect_window` limits how long it waits for a server that has become unreachable. `max_connections` is the
+    setting of that name. If that is set or the object is a spare one, it may lose its connection whenever it is idle.
     """
 
-    def __init__(self, address: Address, reconnect_window: ReconnectWindow | None = None) -> None:
+    def __init__(
+        self, address: Address, reconnect_window: ReconnectWindow | None = None, max_connections: int = 0
+    ) -> None:
+        self.max_connections = max_connections
+        self.use: Use | None = None
+        self.last_use: Use | None = None
+        self.idle_since = self.listeners = 0
+        self.is_spare = False
+        self._has_run_user_code = False
         self.url = address.shown
         self.address = address
         self.pooled = False
-        self.notified = False
-        """Set when a notification arrives, and cleared by `take_notified`."""
+        self._notifications: set[Notification] = set()
         self.notification_count = 0
         """The number of notifications that have arrived for the worker that uses this connection."""
         self.listener = b""
@@ -68,6 +85,8 @@ class ReconnectingConnection:
         self._listening = self._is_terminating = False
         self._wire: Wire | None = None
         self._direct_listener: DirectListener | None = None
+        self._own_channel: tuple[Wire, bytes] | None = None
+        """The connection that listens on a worker's own channel, and that worker's session id."""
         self._pid = 0
         self._next_search_at = self._timeline_checked_at = 0
         self._hosts: Hosts | None = None
@@ -84,6 +103,46 @@ class ReconnectingConnection:
         """The open connection, or None. A forked child has none, because it must not use its parent's."""
         wire = self._wire
         return wire if wire is not None and self._pid == os.getpid() and not wire.connection.closed else None
+
+    @property
+    def _limit(self) -> ConnectionLimit:
+        return connection_limit(self.address, self.max_connections)
+
+    def in_use(self, *, by_user_code: bool = False) -> AbstractContextManager[None]:
+        """Wait for a turn within the process's limit, and keep the connection during the block. Raises StoreError."""
+        if self.use is None and (self.max_connections or self.is_spare):
+            return self._take_turn("transaction" if by_user_code else "worker" if IS_WORKER_THREAD.get() else "call")
+        return _ALREADY_IN_USE
+
+    @contextmanager
+    def _take_turn(self, use: Use) -> Generator[None]:
+        limit = self._limit
+        has_taken_over = limit.begin(self, use)
+        try:
+            if has_taken_over and self._has_run_user_code and not self._reset():
+                self.close()
+            yield
+        finally:
+            self._has_run_user_code |= use == "transaction"
+            limit.end(self)
+
+    def take_connection_of(self, other: Self) -> None:
+        """Move the connection of an idle object to this one."""
+        wire = self._wire = other.connected
+        assert wire is not None
+        other._wire = None
+        self.pooled = other.pooled
+        self._pid = other._pid
+        self._hosts = other._hosts
+        self._server = other._server
+        self._timeline = other._timeline
+        self._timeline_checked_at = other._timeline_checked_at
+        self._is_terminating = other._is_terminating
+        self._has_run_user_code = other._has_run_user_code
+        wire.connection.remove_notify_handler(other._on_notify)
+        wire.connection.remove_notice_handler(other._on_notice)
+        wire.connection.add_notify_handler(self._on_notify)
+        wire.connection.add_notice_handler(self._on_notice)
 
     def ready(self, *, writes: bool) -> Wire:
         """Return a usable connection for a new transaction. Raises StoreError.
@@ -152,7 +211,10 @@ class ReconnectingConnection:
                 opened = self._open()
                 break
             except psycopg.Error as error:
-                if not wait_for_server or self._reconnect_window.left_us() <= 0 or _CLOCK.steady() > give_up_at:
+                # libpq gives no error code for a refusal, so any failure may mean that the server is full.
+                has_made_room = self._limit.record_refusal()
+                may_wait = wait_for_server and (has_made_room or self._reconnect_window.left_us() > 0)
+                if not may_wait or _CLOCK.steady() > give_up_at:
                     raise translate(error, self.url, committing=False) from error
             pause(self._rng.uniform(*RECONNECT_PAUSE_US))
         self._reconnect_window.end()
@@ -198,7 +260,11 @@ class ReconnectingConnection:
         Behind a connection pooler, a second connection to `listen_url` is used if that is set. Otherwise listening is
         not possible through a pooler in transaction mode.
         """
-        self._listening = self._listen(self.wire)
+        with self.in_use():
+            wire = self.wire
+            connections = 2 if self.pooled and self.address.listen is not None else 1
+            self._listening = self._limit.allow_listening(self, connections) and self._listen(wire)
+            self.listeners = connections if self._listening else 0
         return self._listening
 
     @property
@@ -217,7 +283,7 @@ class ReconnectingConnection:
                     self.address.listen, self.address.schema, self._on_notify, _CLOCK
                 )
             self._direct_listener.receive()
-            self.notified = True
+            self.notify_self()
             return True
         try:
             if self.pooled:
@@ -230,31 +296,60 @@ class ReconnectingConnection:
         except psycopg.Error as error:
             self.close()
             raise translate(error, self.url, committing=False) from error
-        self.notified = True
+        self.notify_self()
         return True
 
-    def take_notified(self) -> bool:
-        """Return whether a notification has arrived since the last call, without blocking.
+    def listen_on_own_channel(self) -> None:
+        """Also listen on the channel of the session `listener`, so that a job can wake this worker and no other.
+
+        The advisory lock tells the SQL function `sleepers_for` about it. If this fails, the worker is woken on the
+        common channel.
+        """
+        wire = self.listening_wire
+        if wire is None or self._own_channel == (wire, self.listener):
+            return
+        unlisten = "" if self._own_channel is None else f"unlisten relet_{self._own_channel[1].hex()}; "
+        self._own_channel = wire, self.listener
+        session = self.listener.hex()
+        with suppress(psycopg.Error):  # The next use of the connection notices if it is lost.
+            wire.command(
+                f"{unlisten}listen relet_{session}; select pg_advisory_unlock_all(), "
+                f"pg_try_advisory_lock({OWN_CHANNEL_LOCK}, uuid_hash('{session}'))".encode()
+            )
+        self.notify_self()
+
+    def notify_self(self) -> None:
+        """Make the worker look for jobs once more, because it may have missed a notification."""
+        self._notifications.add(Notification())
+
+    def take_notifications(self) -> Collection[Notification]:
+        """Return the notifications that have arrived since the last call, without blocking.
 
         A lost connection counts as one.
         """
         wire = self.connected
         if wire is not None and not self._is_alive(wire):
             self.close()
-            self.notified = True
+            self.notify_self()
         if self._direct_listener is not None and self._direct_listener.receive():
-            self.notified = True
-        notified, self.notified = self.notified, False
-        return notified
+            self.notify_self()
+        taken, self._notifications = self._notifications, set()
+        return taken
 
     def _on_notify(self, notify: Notify) -> None:
         """Record a PostgreSQL NOTIFY if it is meant for this worker.
 
-        The payload lists the session ids of the workers to wake. An empty payload means all workers.
+        On the worker's own channel, the payload names a lane. On the common channel, it lists the session ids of the
+        workers to wake, or is empty for all workers.
         """
-        if not notify.payload or self.listener.hex() in notify.payload:
-            self.notified = True
-            self.notification_count += 1
+        if named := _NAMED_LANE.fullmatch(notify.payload):
+            role, rank, queue = named.groups()
+            self._notifications.add(Notification((queue, int(rank)), is_backup=role == "backup"))
+        elif not notify.payload or self.listener.hex() in notify.payload:
+            self.notify_self()
+        else:
+            return
+        self.notification_count += 1
 
     def _on_notice(self, notice: Diagnostic) -> None:
         """Handle a notice from the server.
@@ -284,6 +379,16 @@ class ReconnectingConnection:
           back to the pooler.
         - Behind any other pooler, or if the mode is unknown, the connection must be closed.
         """
+        limit = self._limit
+        if not limit.keep_connection(self):
+            return True
+        try:
+            return self._reset()
+        finally:
+            limit.end(self)
+
+    def _reset(self) -> bool:
+        self._has_run_user_code = False
         wire = self.connected
         if wire is None or self._listening or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:
             return False
@@ -306,3 +411,9 @@ class ReconnectingConnection:
         if self._wire is not None and self._pid == os.getpid():
             self._wire.connection.close()
         self._wire = None
+        self._has_run_user_code = False
+
+    def release(self) -> None:
+        """Close the connection on behalf of this object's owner."""
+        self._listening = False
+        self._limit.forget(self)

@@ -28,6 +28,16 @@ from relet.schedule s
 where :kind = '' or s.kind = :kind
 order by s.name;
 
+-- name: schedule_page
+-- Return a page of the schedules of a kind whose name matches a pattern, with the same columns as `schedule_rows`.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s
+where s.name > :schedule and s.kind = :kind and lower(s.name) like lower(:name_like) escape '!'
+order by s.name limit :limit;
+
 -- name: schedule_row
 -- Return one schedule by its primary key, with the same columns as `schedule_rows`.
 select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
@@ -55,34 +65,43 @@ for update skip locked;
 
 -- name: schedule_due
 -- Lock and return the schedules that are due, must be checked for a trial run, or wait for other schedules (indexes
--- schedule_due, schedule_trial, schedule_pending).
+-- schedule_due, schedule_settled, schedule_trial, schedule_pending). Each branch stops at the limit by itself.
 -- A schedule that another worker is firing is skipped. If `settled_until` is more than a minute ahead, the clock was set
 -- back, and the next due time must be computed again.
-select s.name from relet.schedule s
-where s.name in (
-    select d.name from relet.schedule d
-    where (d.next_at <= relet.now_us() or d.settled_until > relet.now_us() + 60000000)
-      and d.paused_at is null and d.disabled_at is null
-    union all
-    select t.name from relet.schedule t
-    where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
-    union all
-    select p.name from relet.schedule p
-    where p.pending_at is not null and p.paused_at is null and p.disabled_at is null)
-order by s.next_at, s.name
-limit :limit
-for update skip locked;
+select c.name from (
+    select * from (select d.name, d.next_at from relet.schedule d
+                   where d.next_at <= (select relet.now_us()) and d.paused_at is null and d.disabled_at is null
+                   order by d.next_at limit :limit for update skip locked) due
+    union
+    select * from (select a.name, a.next_at from relet.schedule a
+                   where a.settled_until > (select relet.now_us()) + 60000000
+                     and a.paused_at is null and a.disabled_at is null
+                   order by a.settled_until limit :limit for update skip locked) ahead
+    union
+    select * from (select t.name, t.next_at from relet.schedule t
+                   where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
+                   order by t.next_at limit :limit for update skip locked) trial
+    union
+    select * from (select p.name, p.next_at from relet.schedule p
+                   where p.pending_at is not null and p.paused_at is null and p.disabled_at is null
+                   order by p.name limit :limit for update skip locked) pending) c
+order by c.next_at, c.name
+limit :limit;
 
 -- name: schedule_next
--- Return the earliest next due time, the earliest check for a trial run, the current time, and the number of
--- automatically disabled schedules that must be reported at once. Times up to `:after_at` are ignored.
-select min(case when s.settled_until > relet.now_us() + 60000000 then relet.now_us() else s.next_at end),
+-- Return the earliest next due time, the current time if the clock was set back, the earliest check for a trial run,
+-- the current time, and the number of automatically disabled schedules that must be reported at once. Times up to
+-- `:after_at` are ignored.
+select (select min(s.next_at) from relet.schedule s
+        where s.next_at > :after_at and s.paused_at is null and s.disabled_at is null),
+       (select relet.now_us() from relet.schedule a
+        where a.settled_until > (select relet.now_us()) + 60000000 and a.next_at + 0 > :after_at
+          and a.paused_at is null and a.disabled_at is null
+        order by a.settled_until limit 1),
        (select min(t.next_at) from relet.schedule t
         where t.next_at > :after_at and t.paused_at is null and t.disabled_by = 'relet'),
        relet.now_us(),
-       (select count(*) from relet.schedule u where u.untold = 1)
-from relet.schedule s
-where s.next_at > :after_at and s.paused_at is null and s.disabled_at is null;
+       (select count(*) from relet.schedule u where u.untold = 1);
 
 -- name: schedule_due_definitions
 -- Return the definitions of the schedules that must be checked by `:due_at` (indexes schedule_due, schedule_trial).

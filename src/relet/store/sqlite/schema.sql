@@ -296,6 +296,7 @@ create table relet_attempt (
 create index relet_attempt_ended on relet_attempt (ended_at);
 
 -- The lines that a job has logged. `n` numbers them within a claim, so that a repeated write adds nothing.
+-- A row with a negative `n` is not part of the log. Its `fields` list the items of one call of a chunk task.
 create table relet_log_line (
     job_id blob not null,
     epoch integer not null,
@@ -379,9 +380,13 @@ create table relet_adapter_value (
     value text not null,                -- It may be encrypted.
     owner text,                         -- Set if the row is a lock.
     expires_at integer not null,
+    counted integer,                    -- In a key's counter, its total. In a field, 1 once that total includes it.
     primary key (key, field)
 ) strict;
 create index relet_adapter_value_expiry on relet_adapter_value (expires_at);
+-- The members of Celery's chords that no counter includes yet. The expression keeps queries off the primary key.
+create index relet_adapter_value_uncounted on relet_adapter_value ((key || ''))
+where counted is null and field <> '' and substr(key, 1, 13) = 'celery-chord-';
 
 
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -594,6 +599,8 @@ create index relet_schedule_untold on relet_schedule (name) where untold = 1;
 -- Finds the schedules that failures have disabled and that are due for a trial run.
 create index relet_schedule_trial on relet_schedule (next_at)
     where next_at is not null and paused_at is null and disabled_by = 'relet';
+-- Finds the schedules that were last checked before the clock was set back.
+create index relet_schedule_settled on relet_schedule (settled_until);
 
 -- The result of one due time, recorded once for all workers: the job that was created, or the reason why none was.
 create table relet_firing (
