@@ -77,6 +77,16 @@ def mail_waits_behind_a_backfill(shop: BusyShop) -> Repair:
     return lambda: (shop.meanwhile.clear(), shop.app.jobs.cancel(task="work"), shop.work())
 
 
+def tenant_has_a_backlog(shop: BusyShop, arrive: int) -> Repair:
+    def mail(tenant: str) -> None: ...
+
+    declare(shop, "mail", mail, fair_by="{tenant}")
+    shop.enqueue(25, "mail", "big")
+    arrivals = (partial(shop.enqueue, arrive, "mail", "big"), partial(shop.enqueue, 1, "mail", "small"))
+    keep(shop, 80, 20, *arrivals, partial(run_some, shop, 3, "mail"))
+    return partial(catch_up, shop)
+
+
 def backfill_is_enqueued_slowly(shop: BusyShop) -> None:
     keep(shop, 20, 10, partial(shop.enqueue, 30), partial(run_some, shop, 1))
     keep(shop, 80, 10, partial(run_some, shop, 1))
@@ -292,7 +302,7 @@ def schedule_has_a_removed_argument(shop: BusyShop) -> Repair:
 HARMLESS = {
     "six corrupt uploads": Situation(corrupt_files_are_rejected, "warning", "6 jobs of thumbnail"),
     "a retry after ten minutes": Situation(
-        partial(brief_fault, error=OSError(), minutes=0, retry=Retry(3, first="10m", jitter=False))
+        partial(brief_fault, error=OSError(), minutes=0, retry=Retry(3, first="10m", cap="10m", jitter=False))
     ),
     "a provider asks for 15 minutes": Situation(partial(brief_fault, error=TooManyRequests(), minutes=0)),
     "a partner is down for 90 s": Situation(partial(brief_fault, error=ConnectionError(), minutes=1)),
@@ -306,6 +316,7 @@ HARMLESS = {
     "flows wait for three days": Situation(partial(flows_wait, timeout="7d")),
     "a routine is slower than its interval": Situation(routine_is_slower_than_its_interval),
     "a backfill shrinks": Situation(partial(backlog_changes, first=40, arrive=1, leave=2)),
+    "a tenant's backfill shrinks": Situation(partial(tenant_has_a_backlog, arrive=0)),
     "a backfill is enqueued slowly": Situation(backfill_is_enqueued_slowly),
     "a backlog drains after a pause": Situation(backfill_drains_after_a_pause),
     "a backlog grows at its rate": Situation(backlog_grows_at_its_rate),
@@ -340,6 +351,7 @@ HARMFUL = {
     "a backlog stays long": Situation(
         partial(backlog_changes, first=15, arrive=1, leave=1), "warning", "not shrinking"
     ),
+    "a tenant's backlog grows": Situation(partial(tenant_has_a_backlog, arrive=4), "warning", "not shrinking"),
     "a backlog grows below its limits": Situation(backlog_grows_below_its_rate, "warning", "not shrinking"),
     "a task starves its own low priority": Situation(
         partial(urgent_jobs_come_first, task="work"), "warning", "not shrinking"
@@ -353,3 +365,15 @@ HARMFUL = {
         partial(payments_keep_failing, fail=2, succeed=0, error=Reject("no image")), "warning critical", "no image"
     ),
 }
+ALSO_ON_POSTGRES = (
+    "six corrupt uploads",
+    "a tenant's backfill shrinks",
+    "a backlog drains after a pause",
+    "a backlog grows at its concurrency",
+    "a backlog stays long",
+    "priorities starve a task",
+    "most codes expire",
+    "a forgotten routine",
+    "a routine hangs",
+)
+"""These use every statement that the situations need. The others differ only in what Python makes of the rows."""

@@ -31,6 +31,7 @@ from tests.support.receiver import Receiver, status
 
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
+POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES)
 
 
 @pytest.fixture
@@ -51,7 +52,11 @@ def severities(pager: Receiver) -> list[str]:
 
 
 @pytest.mark.quick_sample(7)
-@pytest.mark.parametrize("name", SITUATIONS)
+@pytest.mark.parametrize(
+    ("engine", "name"),
+    [("file", name) for name in SITUATIONS]
+    + [pytest.param("postgres", name, marks=pytest.mark.slow) for name in POSTGRES_SITUATIONS],
+)
 def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_once(
     shop: BusyShop, pager: Receiver, name: str
 ):

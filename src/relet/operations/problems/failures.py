@@ -110,7 +110,8 @@ def _most_die(snapshot: Snapshot, task: str, groups: Sequence[FailureGroup]) -> 
     if loss is None or died_at[-1] < loss.since_at:
         return None
     failed = {group.subject: [job for job in group.dead if job.failed_at >= loss.since_at] for group in groups}
-    return Outage(f", and {loss.share:.0%} of its jobs have for {format_us(snapshot.now - loss.since_at)}", failed)
+    span = format_us(snapshot.now - loss.since_at)
+    return Outage(f", and {loss.share:.0%} of its jobs have died in the last {span}", failed)
 
 
 def expiring_jobs(snapshot: Snapshot) -> Problems:
