@@ -7,14 +7,12 @@ import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import chain
-from pathlib import Path
 
 import psutil
 
@@ -23,12 +21,9 @@ from benchmarks.peers.environment import ADAPTERS
 from benchmarks.peers.everyday_rig import RATE, TIMEOUT_SECONDS, Rig, await_runs, log
 from benchmarks.peers.systems import System
 from tests.support.postgres import PostgresServer
-from tests.upgrade.sources import ROOT, sources_of
 
 IDLE_SECONDS = 120
 CHILDREN = 8
-RELEASE_COMMIT = "2ea93a75"
-"""The commit of Relet 0.1.0."""
 
 RELET, CELERY, DRAMATIQ = SIDES = ("Relet, PostgreSQL", "Celery, Redis", "Dramatiq, Redis")
 MEASURED, BASELINE = "measured", "baseline"
@@ -39,7 +34,6 @@ POOL_MEMORY = "proportional memory of eight children and the process that forks 
 WORKER_MEMORY = "proportional memory of that whole worker, MB"
 FROZEN_MEMORY = "the whole worker again, if Celery's application calls `gc.freeze()`, MB"
 ORDER_TO_INTEGER = "processor µs a job with the order, against one with an integer (SQLite)"
-INTEGER_TO_RELEASE = "processor µs a job with an integer, against Relet 0.1.0 (SQLite)"
 CHUNKS_TO_SINGLE = "jobs/s in chunks of 100, against single jobs, if a call waits 100 ms (PostgreSQL)"
 
 Reading = tuple[str, str, float]
@@ -118,22 +112,14 @@ def _starts_after_idle(deployments: list[Deployment], idle_until: float) -> Iter
 
 def _argument_costs(rig: Rig) -> Iterator[Reading]:
     log(ORDER_TO_INTEGER)
-    with tempfile.TemporaryDirectory(prefix="relet-release-") as folder:
-        release = sources_of(RELEASE_COMMIT, Path(folder)) if (ROOT / ".git").exists() else None
-        if release is None:
-            log("the row for 0.1.0 is left out, because this copy lacks the git history")
-        for _ in range(rig.rounds):
-            costs = _costs_with(ROOT / "src")
-            yield ORDER_TO_INTEGER, MEASURED, costs["order"]
-            yield ORDER_TO_INTEGER, BASELINE, costs["integer"]
-            if release is not None:
-                yield INTEGER_TO_RELEASE, MEASURED, costs["integer"]
-                yield INTEGER_TO_RELEASE, BASELINE, _costs_with(release)["integer"]
+    for _ in range(rig.rounds):
+        costs = _measure_argument_costs()
+        yield ORDER_TO_INTEGER, MEASURED, costs["order"]
+        yield ORDER_TO_INTEGER, BASELINE, costs["integer"]
 
 
-def _costs_with(sources: Path) -> dict[str, float]:
+def _measure_argument_costs() -> dict[str, float]:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("RELET_", "PYTHON"))}
-    environment["PYTHONPATH"] = str(sources)
     command = [sys.executable, str(ADAPTERS / "argument_costs.py")]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
@@ -194,7 +180,7 @@ def _chunk_rates(rig: Rig) -> Iterator[Reading]:
 def tables(figures: Figures) -> str:
     """Format the medians as two Markdown tables: Relet beside its peers, and Relet beside itself."""
     peers = _table(figures, (ORDER_CPU, IDLE_START, POOL_MEMORY, WORKER_MEMORY, FROZEN_MEMORY), SIDES, "Relet / Celery")
-    itself = _table(figures, (ORDER_TO_INTEGER, INTEGER_TO_RELEASE, CHUNKS_TO_SINGLE), (MEASURED, BASELINE), "ratio")
+    itself = _table(figures, (ORDER_TO_INTEGER, CHUNKS_TO_SINGLE), (MEASURED, BASELINE), "ratio")
     return f"{peers}\n\n{itself}"
 
 

@@ -1,7 +1,4 @@
-"""Print the processor µs to enqueue and run a job with an integer and with an order, in one process on SQLite.
-
-This also runs on Relet 0.1.0.
-"""
+"""Print the processor µs to enqueue and run a job with an integer and with an order, in one process on SQLite."""
 
 import json
 import tempfile
