@@ -195,7 +195,7 @@ def test_doctor_rates_each_postgres_health_reading_with_the_right_severity(shop:
     assert judged(check_postgres, connections=8, max_connections=100)["connections"] == "ok"
     assert "connection limit" not in judged(check_postgres, max_connections=100)
     assert judged(check_postgres, max_connections=12)["connection limit"] == "note"
-    assert judged(check_postgres, max_connections=100, role_limit=15, role_connections=7)["connection limit"] == "note"
+    assert judged(check_postgres, max_connections=100, role_limit=12, role_connections=7)["connection limit"] == "note"
     assert judged(check_postgres, max_connections=100, role_limit=90, role_connections=7)["connection limit"] == "ok"
     assert judged(check_postgres, oldest_transaction_us=2 * HOUR)["transactions"] == "warning"
     assert judged(check_postgres, notifications_percent=50)["notifications"] == "warning"
