@@ -85,23 +85,50 @@ select coalesce((select max(case when s.ended_at < s.renewed_at + s.lease_us the
        coalesce((select d.at from relet.done_last d where d.what = 'old dead letters'), 0);
 
 -- name: problem_schedules
--- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, and
--- then the ones that are due soonest.
+-- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, then
+-- those that skip due times, and then the ones that are due soonest.
 select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
        s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
        s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
        s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
 from relet.schedule s
 where s.paused_at is null and (s.disabled_at is null or s.disabled_by = 'relet')
-order by case when s.disabled_at is not null or s.failures > 0 then 0 else 1 end, coalesce(s.pending_at, s.next_at, 0), s.name
+order by case when s.disabled_at is not null or s.failures > 0 then 0 when s.missed > 0 then 1 else 2 end,
+         coalesce(s.pending_at, s.next_at, 0), s.name
 limit :limit;
+
+-- name: problem_paused_schedules
+-- Return the schedules that are paused without a reason and have been due since, with the same columns.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s
+where s.paused_at is not null and coalesce(s.pause_reason, '') = '' and s.disabled_at is null
+  and s.next_at <= (select relet.now_us())
+order by s.next_at, s.name
+limit :limit;
+
+-- name: problem_dead_jobs
+-- Return the newest unresolved dead letters since a time (index dead_failed, backwards), and whether each was rejected.
+select d.job_id, d.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at,
+       d.reason = 'rejected'
+from (select job_id, error, failed_at, reason, coalesce(task, (select j.task from relet.job j where j.id = job_id)) as task
+      from relet.dead where resolved = 0 and failed_at >= :since_at order by failed_at desc limit :cap) d
+where d.task is not null
+order by d.failed_at desc, d.job_id desc;
+
+-- name: problem_ready_was_claimed
+-- Return a row if one of the next `:cap` ready jobs was claimed before. If none was, as in a backfill, this one narrow
+-- scan saves the wider ones of `problem_released_jobs` and `problem_retrying_jobs`, which then get 0 for `:most`.
+select 1 from (select epoch from relet.ready limit :cap) r where r.epoch > 0 limit 1;
 
 -- name: problem_released_jobs
 -- Return the released jobs among the next `:cap` of each state, if they have ever waited for a worker with newer code.
 select c.task, c.job_id, c.epoch, j.options
 from (select * from (select task, job_id, epoch, releases from relet.scheduled
                      where run_at <= (select relet.now_us() + :delay_us) order by run_at limit :cap) s
-      union all select * from (select task, job_id, epoch, releases from relet.ready limit :cap) r
+      union all select * from (select task, job_id, epoch, releases from relet.ready limit :most) r where r.releases > 0
       union all select * from (select task, job_id, epoch, releases from relet.waiting limit :cap) w) c
 lookup join relet.job j on j.id = c.job_id
 where c.releases > 0 and j.options like '%"code_wait"%'
@@ -119,6 +146,20 @@ select f.queue, f.task, coalesce(max(f.ran_at), 0), coalesce(max(f.succeeded_at)
       and succeeded + failed + dead + snoozed + released > 0) f
 group by f.queue, f.task;
 
+-- name: problem_losing_tasks
+-- Return the tasks of which jobs have died or expired in the hours since a time, the worst first (primary key).
+select f.task, cast(sum(f.expired) as bigint) from relet.figure f
+where f.step_us = 3600000000 and f.at >= :since_at and f.dead + f.expired > 0
+group by f.task order by sum(f.dead + f.expired) desc, f.task limit :limit;
+
+-- name: problem_task_outcomes
+-- Return how the jobs of a task in one queue have ended, for each period of one length in a range (primary key).
+with recursive period(at) as (
+    select cast(:since_at as bigint) union all select at + :step_us from period where at + :step_us <= :until_at)
+select f.at, f.step_us, f.succeeded, f.dead, f.expired from period p
+lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue and f.task = :task
+where f.succeeded + f.dead + f.expired > 0;
+
 -- name: problem_retrying_jobs
 -- Return the jobs whose last attempt failed, among the next `:cap` of each state. For a job that a breaker has
 -- postponed since, the attempt before that counts.
@@ -130,7 +171,8 @@ from (select job_id, attempt, cast(null as bigint) as claimed_at,
              case when breaker is null or attempt = 0 then epoch else (
                  select max(x.epoch) from relet.attempt x where x.job_id = s.job_id and x.outcome <> 'snooze') end as epoch
       from (select job_id, attempt, epoch, breaker from relet.scheduled where run_at is not null order by run_at limit :cap) s
-      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :cap) r
+      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :most) r
+                where r.attempt > 0
       union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.waiting limit :cap) w
       union all select job_id, attempt, claimed_at, epoch - 1 from relet.running) c
 lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
@@ -154,7 +196,7 @@ limit :limit;
 -- counts as recent. A flow makes progress with each step that ends.
 select u.job_id, j.task, u.queue, s.worker, u.claimed_at,
        case when u.percent is not null then coalesce(u.progress_at, relet.now_us()) end,
-       (select max(t.ended_at) from relet.step t where t.job_id = u.job_id), j.options
+       (select max(t.ended_at) from relet.step t where t.job_id = u.job_id), j.options, coalesce(u.ready_at, u.claimed_at)
 from (select * from (select * from relet.running order by job_id) r order by r.claimed_at limit :limit) u
 lookup join relet.job j on j.id = u.job_id
 lookup join relet.session s on s.id = u.session_id
@@ -200,3 +242,69 @@ select d.queue, min(d.due_at) from (
     from (select limit_name, key, next_at from relet.gate where next_at <= (select relet.now_us()) limit :cap) g) d
 where d.queue is not null and d.due_at <= (select relet.now_us())
 group by d.queue;
+
+-- The next statements examine one queue whose jobs have waited for long. A lane is the ready jobs of one priority.
+
+-- name: problem_queue_resumed
+-- Return when a queue's last pause ended, also if maintenance has not cleared that pause yet.
+select coalesce(nullif(q.resume_at, 0), q.resumed_at, 0) from relet.queue q where q.name = :queue;
+
+-- name: problem_lanes
+-- Return the ranks of a queue's ready jobs, the lowest priority first (one primary key probe for each).
+with recursive lane(rank, n) as (
+    select (select max(r.rank) from relet.ready r where r.queue = :queue), 1
+    union all
+    select (select max(r.rank) from relet.ready r where r.queue = :queue and r.rank < p.rank), p.n + 1
+    from lane p where p.rank is not null and p.n < :limit)
+select l.rank from lane l where l.rank is not null;
+
+-- name: problem_late_front
+-- Return, by task, the longest wait among the first jobs of a lane that were ready by `:until_at` (primary key).
+select r.task, min(r.ready_at)
+from (select task, ready_at from relet.ready where queue = :queue and rank = :rank order by seq limit :limit) r
+where r.ready_at <= :until_at group by r.task;
+
+-- name: problem_lane_since
+-- Return the range of a lane's positions whose jobs have become ready since a time. This is a binary search, with
+-- primary key probes. Positions from zero upwards are in the order of arrival, except between tenants who share fairly.
+with recursive bounds(low, high, past) as (
+    select cast(0 as bigint), t.past, t.past
+    from (select max(r.seq) + 1 as past from relet.ready r where r.queue = :queue and r.rank = :rank) t
+    union all
+    select case when (select r.ready_at from relet.ready r where r.queue = :queue and r.rank = :rank
+                        and r.seq >= low + (high - low) / 2 order by r.seq limit 1) < :since_at
+                then low + (high - low) / 2 + 1 else low end,
+           case when (select r.ready_at from relet.ready r where r.queue = :queue and r.rank = :rank
+                        and r.seq >= low + (high - low) / 2 order by r.seq limit 1) < :since_at
+                then high else low + (high - low) / 2 end, past
+    from bounds where low < high)
+select max(b.low), coalesce(max(b.past), 0) from bounds b;
+
+-- name: problem_late_back
+-- Do the same as `problem_late_front` for the last jobs before a position.
+select r.task, min(r.ready_at)
+from (select task, ready_at from relet.ready where queue = :queue and rank = :rank and seq < :seq
+      order by seq desc limit :limit) r
+where r.ready_at <= :until_at group by r.task;
+
+-- name: problem_arrivals
+-- Count up to `:limit` of a lane's jobs in `:n` ranges of positions, which are `:part` long and `:step` apart.
+with recursive sample(seq, n) as (
+    select cast(:seq as bigint), 1 union all select seq + :step, n + 1 from sample where n < :n)
+select count(*) from (
+    select 1 from sample s
+    lookup join relet.ready r on r.queue = :queue and r.rank = :rank and r.seq >= s.seq and r.seq < s.seq + :part
+    where r.ready_at >= :since_at limit :limit) c;
+
+-- name: problem_throughput
+-- Sum up the runs of a queue that have ended in the minutes since a time (primary key): all of them, those known to
+-- have waited for at most half an hour, and their total duration.
+with recursive period(at) as (
+    select cast(:since_at as bigint) union all select at + 60000000 from period where at + 60000000 <= (select relet.now_us()))
+select cast(coalesce(sum(f.succeeded + f.failed + f.dead + f.cancelled + f.snoozed + f.released), 0) as bigint),
+       cast(coalesce(sum(f.wait_0 + f.wait_1 + f.wait_2 + f.wait_3 + f.wait_4 + f.wait_5 + f.wait_6 + f.wait_7 + f.wait_8
+                         + f.wait_9 + f.wait_10 + f.wait_11 + f.wait_12 + f.wait_13 + f.wait_14 + f.wait_15), 0) as bigint),
+       cast(coalesce(sum(f.run_us), 0) as bigint)
+from period p
+lookup join relet.figure f on f.step_us = 60000000 and f.at = p.at and f.queue = :queue
+where f.step_us > 0;
