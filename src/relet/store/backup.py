@@ -9,7 +9,7 @@ from pathlib import Path
 from shutil import which
 from tempfile import TemporaryDirectory
 
-from relet.errors import Refused, StoreUnavailable, UsageError
+from relet.errors import Refused, ReletError, StoreUnavailable, UsageError
 from relet.store.open import is_cluster, require_psycopg, sqlite_file
 
 BACKUP_ACTION = "store.backup"
@@ -107,16 +107,20 @@ def _dump_postgres(url: str, target: Path) -> None:
             check=False,
         )
     if process.returncode:
-        reason = process.stderr.strip().partition("\n")[0] or "pg_dump reported no reason"
-        backup_failure = f"The backup of {address.shown} failed: {reason}."
-        if _LACKS_PRIVILEGE.search(reason):
-            raise Refused(
-                f"{backup_failure} Nothing was written. The PostgreSQL role that makes the backup must be able to read "
-                "every table and sequence. As the owner of the tables, run: grant select on all tables in schema "
-                f'"{address.schema}" to ROLE; grant select on all sequences in schema "{address.schema}" to ROLE'
-            )
-        if "server version mismatch" in reason:
-            raise UsageError(
-                f"{backup_failure} Nothing was written. Install a pg_dump that is at least as new as the server."
-            )
-        raise StoreUnavailable(backup_failure)
+        raise _explain_dump_failure(process.stderr, address.shown, address.schema)
+
+
+def _explain_dump_failure(stderr: str, shown_url: str, schema: str) -> ReletError:
+    reason = stderr.strip().partition("\n")[0] or "pg_dump reported no reason"
+    backup_failure = f"The backup of {shown_url} failed: {reason}."
+    if _LACKS_PRIVILEGE.search(reason):
+        return Refused(
+            f"{backup_failure} Nothing was written. The PostgreSQL role that makes the backup must be able to read "
+            "every table and sequence. As the owner of the tables, run: grant select on all tables in schema "
+            f'"{schema}" to ROLE; grant select on all sequences in schema "{schema}" to ROLE'
+        )
+    if "server version mismatch" in reason:
+        return UsageError(
+            f"{backup_failure} Nothing was written. Install a pg_dump that is at least as new as the server."
+        )
+    return StoreUnavailable(backup_failure)

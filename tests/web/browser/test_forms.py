@@ -383,6 +383,11 @@ def test_submitting_a_filter_form_lists_only_the_matching_rows(new_page: NewPage
     page.goto(f"{served}/customers")
     send(page, "customers:form", field="args.to")
     assert page.is_visible("tr[data-k=bad]")
+    for name in ("report-ann", "report-bob"):
+        app.schedules.upsert_by_name(name, "mail.send", {"to": "ann"}, every="365d")
+    page.goto(f"{served}/routines")
+    send(page, "routines:form", search="-bob")
+    assert page.locator("#schedules tbody tr").count() == 1
     form(page, "base:form#2").locator("input").fill("queue:filtered")
     with page.expect_navigation():
         page.keyboard.press("Enter")
