@@ -8,7 +8,7 @@ import pytest
 from tests.docs.pages import ROOT, pages
 
 PROXY = re.compile(
-    r"\b(?:(?<!no )prox(?:y|ies)|proxy_pass|nginx|caddy|traefik|ingress|tunnel|load balancer)\b", re.IGNORECASE
+    r"\b(?:(?<!no )(?<!RDS )prox(?:y|ies)|proxy_pass|nginx|caddy|traefik|ingress|tunnel|load balancer)\b", re.IGNORECASE
 )
 AUTH_ON = re.compile(r'--auth on\b|--auth, "on"')
 WEB_COMMAND = re.compile(r'\[web,.*|"relet web --.*')

@@ -215,8 +215,8 @@ WORKERS = (
     ),
     _worker(
         "claiming.consumer",
-        "if self.stopping or self._session_in_doubt or self.standby or capacity <= 0:",
-        "if self._session_in_doubt or self.standby or capacity <= 0:",
+        "return not (self.stopping or self._session_in_doubt or self.standby or self.session_id is None)",
+        "return not (self._session_in_doubt or self.standby or self.session_id is None)",
     ),
     _worker(
         "claiming.unconfirmed",
