@@ -37,6 +37,8 @@ _PHRASES = (
     ("encryption", "key"),
     ("session", "id"),
 )
+_OWN_SETTINGS = frozenset(("password_function", "RELET_PASSWORD_FUNCTION"))
+"""Names in Relet's own messages that look secret, but whose values are not."""
 _WHOLE_LINE = frozenset(("authorization", "cookie"))
 """Secret HTTP headers whose values can contain spaces. The rest of the line after such a header name is hidden."""
 
@@ -94,7 +96,7 @@ class Redactor:
 
     def hides(self, name: str) -> bool:
         """Return whether a value with this name is hidden."""
-        if not self._prefilter.search(name.lower()):
+        if not self._prefilter.search(name.lower()) or name in _OWN_SETTINGS:
             return False
         words = _words(name)
         if words[-1] in _AT_THE_END or any(word in _ANYWHERE or word.endswith(_ENDINGS) for word in words):

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from relet import App, Context
-from relet.errors import SettingsError, StoreUnavailable, UsageError
+from relet import App, AsyncFlow, Context, Flow
+from relet.errors import JobFailed, SettingsError, StoreUnavailable, UsageError
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.postgres import connection_limit
@@ -134,6 +134,54 @@ def test_worker_renews_its_lease_and_settles_while_tasks_hold_every_transaction(
 
     assert raw.execute("select count(*), count(distinct n) from payment").fetchone() == (8, 8)
     assert raw.execute("select max(epoch) from relet.finished").fetchone() == (1,), "no job was postponed"
+
+
+@pytest.mark.slow
+def test_wait_for_a_connection_does_not_use_up_the_timeout_of_a_job_or_a_step(url: str, raw: Raw):
+    waiting = Semaphore(0)
+    with make_app(url, max_connections=4) as app:
+
+        @app.task(timeout="4s", retry=1)
+        def pay(ctx: Context) -> None:
+            waiting.release()
+            with ctx.transaction():
+                pass
+
+        @app.task(timeout="4s", retry=1)
+        async def pay_async(ctx: Context) -> None:
+            waiting.release()
+            async with ctx.transaction():
+                pass
+
+        @app.task(retry=1)
+        def order(flow: Flow) -> None:
+            flow.step(pay.call())
+
+        @app.task(retry=1)
+        async def order_async(flow: AsyncFlow, is_step_async: bool) -> None:
+            await flow.step((pay_async if is_step_async else pay).call())
+
+        @app.task(timeout="5s", retry=1)
+        async def outlast() -> None:
+            await asyncio.Event().wait()
+
+        @app.task(timeout="1s", retry=1)
+        async def hang(ctx: Context) -> None:
+            async with ctx.transaction():
+                await asyncio.Event().wait()
+
+        with app.worker():
+            with app.transaction():  # This takes the only connection for transactions.
+                calls = [pay.call(), pay_async.call(), order.call(), order_async.call(True), order_async.call(False)]
+                with ThreadPoolExecutor() as outside:
+                    jobs = outside.submit(app.enqueue_many, calls).result()
+                    assert all(waiting.acquire(timeout=60) for _ in jobs)
+                    with pytest.raises(JobFailed, match="timeout"):
+                        outside.submit(lambda: outlast.enqueue().result("60s")).result()
+            for job in jobs:
+                job.result("60s")
+            with pytest.raises(JobFailed, match="timeout"):
+                hang.enqueue().result("60s")
 
 
 @pytest.mark.parametrize(("limit", "listen_url", "needed"), [(3, "", 4), (4, "postgresql://db/shop", 5)])

@@ -8,6 +8,7 @@ import pytest
 
 from relet import App
 from relet.errors import SettingsError, StoreUnavailable
+from relet.formats.redact import Redactor
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.postgres.address import Address
@@ -52,8 +53,7 @@ def test_jobs_run_on_while_the_password_rotates(own_pg: PostgresServer, caplog: 
         url = f"{admin_url}?user=app"
         until_password_is_required(url)
         migrate_postgres(url_with(url, f"{__name__}:current"))
-        with App(url) as app:
-            app.settings = app.settings.with_arguments({"password_function": f"{__name__}:current"})
+        with App(settings=Settings.load({"url": url, "password_function": f"{__name__}:current"})) as app:
             double = app.task(name="double")(lambda n: 2 * n)
             with app.worker():
                 for n in range(3):
@@ -97,6 +97,7 @@ def test_password_that_is_given_instead_of_a_function_is_not_shown():
         url_with("postgresql://db/shop", "hunter2")
 
     assert "hunter2" not in str(raised.value)
+    assert "RELET_PASSWORD_FUNCTION=module:function" in Redactor().text(str(raised.value))
 
 
 def test_setting_reaches_both_urls_once_and_leaves_sqlite_alone():

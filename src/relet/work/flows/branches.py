@@ -451,7 +451,9 @@ class LoopWaiter(Waiter):
         # The timeout below is Relet's own and must not be tracked, so clear `_FLOW` for that call.
         token = _FLOW.set(None)
         try:
-            await asyncio.wait([outcome], timeout=step.timeout_s)
+            for seconds in step.timeouts_s():
+                if not outcome.done():
+                    await asyncio.wait([outcome], timeout=seconds)
         finally:
             _FLOW.reset(token)
             timed_out = None if outcome.done() else step.abandon(TIMED_OUT)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from contextvars import copy_context
@@ -99,6 +99,12 @@ class StepTry(Run):
         """The step's timeout in seconds, or None."""
         return None if self._work.timeout_us is None else self._work.timeout_us / SECOND
 
+    def timeouts_s(self) -> Iterator[float | None]:
+        """Yield how long to wait for the step: its timeout, and after that each extension of it."""
+        yield self.timeout_s
+        while extension_us := self.take_timeout_extension_us():
+            yield extension_us / SECOND
+
     # ── running it ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def call(self) -> Outcome:
@@ -159,13 +165,24 @@ class StepTry(Run):
         return outcome if self.effects is None else await end_in_own_thread(lambda: self._end(outcome))
 
     async def _within_timeout(self) -> Any:
-        limit = asyncio.timeout(self.timeout_s)
+        loop, limit, timeouts = asyncio.get_running_loop(), asyncio.timeout(None), self.timeouts_s()
+
+        def expire_or_extend() -> None:
+            nonlocal timer
+            if (seconds := next(timeouts, None)) is None:
+                limit.reschedule(loop.time())
+            else:
+                timer = loop.call_later(seconds, expire_or_extend)
+
+        timer = loop.call_later(next(timeouts) or 0, expire_or_extend)
         try:
             async with limit:
                 return await await_result(self._invoke())
         except (Exception, SystemExit):
             self.stop = TIMED_OUT if limit.expired() else None
             raise
+        finally:
+            timer.cancel()
 
     def abandon(self, stop: RunStop) -> Outcome | None:
         """Give up on this attempt of the step, and return its outcome. `stop` gives the reason, such as a timeout.

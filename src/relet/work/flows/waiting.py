@@ -259,7 +259,8 @@ class ThreadWaiter(Waiter):
             return step.call()
         outcome = step.call_in_thread()
         try:
-            wait([outcome], step.timeout_s)
+            for seconds in step.timeouts_s():
+                wait([outcome], seconds)
         finally:
             timed_out = None if outcome.done() else step.abandon(TIMED_OUT)
         return timed_out or outcome.result()

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -29,8 +29,12 @@ from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate, JobUsage, LimitPause, LogLine, QueuePause
 from relet.work.claiming.update_buffer import Line, LineKey, key_of
 from relet.work.registry import RegisteredTask
+from relet.work.runs.connection_wait import ConnectionWait
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.pace import Pace
+
+if TYPE_CHECKING:
+    from relet.app import App
 
 _EARLIER_BLOCKS_ROLLED_BACK = (
     "A ctx.transaction() block raised an error, so the writes of this run's earlier blocks were rolled back too. "
@@ -126,6 +130,7 @@ class RunContextBackend(ABC):
     """
     has_paused = False
     """True if the task has paused its queue or one of its limits during this run."""
+    _connection_wait: ConnectionWait | None = None
     _context: Context | None = None
     _info: RunInfo | None
     _on_lost: list[Callable[[], object]] | None = None
@@ -272,7 +277,8 @@ class RunContextBackend(ABC):
         if self.effects is None:
             self.context.lease.check()
             try:
-                effects = self.host.begin_effects(self.session_id)
+                with self._waiting_for_connection():
+                    effects = self.host.begin_effects(self.session_id)
             except (StoreError, EventLoopDeadlock) as error:
                 self._outage_error = error
                 raise
@@ -282,6 +288,16 @@ class RunContextBackend(ABC):
                 transaction_connection(effects.store, location, effects.connection),
             )
         return self.effects
+
+    def _waiting_for_connection(self) -> AbstractContextManager[None]:
+        if not cast("App", self.task.app).settings.max_connections:
+            return nullcontext()
+        self._connection_wait = self._connection_wait or ConnectionWait()
+        return self._connection_wait.waiting()
+
+    def take_timeout_extension_us(self) -> int:
+        """Return by how much to extend this run's timeout, which has run out. Return 0 if the run must stop."""
+        return 0 if self._connection_wait is None else self._connection_wait.take_extension_us()
 
     @abstractmethod
     def is_final(self, error: BaseException) -> bool:

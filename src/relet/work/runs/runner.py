@@ -346,10 +346,24 @@ class Runner:
         if ended is None:
             self._give_up(run)
             return
+        if ended is Ended.TIMEOUT and run.stop is None and (extension_us := run.take_timeout_extension_us()):
+            self._extend_timeout(timer, extension_us)
+            return
         self.timers.pop(run.key, None)
         self._emit_for_run("job.timeout", run)
         reason = "ran into its timeout" if ended is Ended.TIMEOUT else "its deadline passed while it ran"
         self.stop(run, RunStop(ended, reason), self._cancel_grace_us)
+
+    def _extend_timeout(self, timer: RunTimer, extension_us: int) -> None:
+        run = timer.run
+        later = timer._replace(at=timer.at + extension_us)
+        if run.deadline_us is not None:
+            deadline_at = self._clock.steady() + run.claim.created_at + run.deadline_us - self._clock.now()
+            if deadline_at < later.at:
+                later = RunTimer(deadline_at, run, Ended.DEADLINE)
+        self._set_timer(later)
+        if run.stop is not None:  # Another thread has just set the timer for a grace period, which was replaced.
+            self._set_timer(RunTimer(self._clock.steady() + self._cancel_grace_us, run, None))
 
     def _give_up(self, run: Run) -> None:
         """Kill or abandon a job that was asked to stop and is still running after its grace period.
