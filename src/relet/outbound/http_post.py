@@ -131,7 +131,8 @@ class WebhookPoster:
         body: bytes,
         responses: list[httpcore2.Response],
     ) -> str:
-        self._tls = self._tls or ssl.create_default_context()
+        if self._tls is None and httpcore2.URL(url).scheme == b"https":  # Loading the certificates takes a while.
+            self._tls = ssl.create_default_context()
         pool = httpcore2.AsyncConnectionPool(ssl_context=self._tls, max_connections=1, network_backend=backend)
         all_headers = {"user-agent": f"relet/{__version__}", "accept": "*/*", "connection": "close", **headers}
         async with pool, pool.stream("POST", url, headers=list(_encoded(all_headers)), content=body) as response:
