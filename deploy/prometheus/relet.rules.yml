@@ -54,6 +54,14 @@ groups:
           summary: "Most jobs of a task expire before they start: {{ $labels.subject }}"
           description: "Run relet status. Start more workers, or raise the task's priority."
 
+      - alert: ReletJobsFail
+        expr: max by (subject) (relet_problem{severity="warning", kind="jobs_failing", subject!~".+/expired"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of a task have failed permanently, or their retries do not help: {{ $labels.subject }}"
+          description: "Run relet status to see the error."
+
       - alert: ReletRunsFail
         expr: |
           sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"failed|dead"}[10m])))

@@ -97,6 +97,7 @@ def test_worker_death_alert_fires_when_several_workers_die(tmp_path: Path) -> No
         ("ReletUndoFailed", "relet_undos_failed", "0x5 1x9"),
         ("ReletFlowsHeld", "relet_flows_held", "0x5 1x9"),
         ("ReletWorkIsLate", 'relet_problem{kind="backlog",severity="warning"}', "_x5 1x9"),
+        ("ReletJobsFail", 'relet_problem{kind="jobs_failing",subject="sms/5f0c2a9b",severity="warning"}', "_x5 1x9"),
         ("ReletJobsExpire", 'relet_problem{kind="jobs_failing",subject="sms/expired",severity="warning"}', "_x5 1x9"),
         ("ReletCriticalProblem", 'relet_problem{kind="key_missing",severity="critical"}', "_x5 1x9"),
     ],

@@ -9,6 +9,7 @@ from relet.job.job import Options
 from relet.maintain.schedules import FireSchedules
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.events import silent
+from relet.store.port.problems import MAX_STUCK_JOBS
 from tests.problems.incidents import Repair
 from tests.problems.situations import BusyShop, Situation, job_hangs
 
@@ -84,6 +85,13 @@ def tenant_has_a_backlog(shop: BusyShop, arrive: int) -> Repair:
     shop.enqueue(25, "mail", "big")
     arrivals = (partial(shop.enqueue, arrive, "mail", "big"), partial(shop.enqueue, 1, "mail", "small"))
     keep(shop, 80, 20, *arrivals, partial(run_some, shop, 3, "mail"))
+    return partial(catch_up, shop)
+
+
+def batches_outgrow_the_workers(shop: BusyShop) -> Repair:
+    for _ in range(2):
+        shop.enqueue(30)
+        keep(shop, 180, 20, partial(run_some, shop, 1))
     return partial(catch_up, shop)
 
 
@@ -171,6 +179,45 @@ def corrupt_files_are_rejected(shop: BusyShop) -> Repair:
     return lambda: shop.app.dead.resolve_all(task="thumbnail")
 
 
+def one_more_file_is_rejected_a_day_later(shop: BusyShop) -> Repair:
+    repair = corrupt_files_are_rejected(shop)
+    shop.check_alerts(2, step_us=12 * HOUR)
+    shop.enqueue(1, "thumbnail")
+    shop.work()
+    return repair
+
+
+def calls_keep_failing(shop: BusyShop, error: Exception, wait: str, minutes: int, succeed: int = 0) -> Repair:
+    """Let five jobs fail every five minutes, or only once if `minutes` is 0."""
+    fails_while_broken(shop, "call", error, retry=Retry(100, backoff="fixed", first=wait))
+    arrivals = (partial(shop.enqueue, 5, "call"), shop.work, partial(shop.advance, SECOND))
+    for action in arrivals:
+        action()
+    if minutes:
+        keep(shop, minutes, 5, *arrivals, partial(shop.enqueue, succeed, "call", True), shop.work)
+    return lambda: (shop.meanwhile.clear(), shop.app.jobs.cancel(task="call"))
+
+
+def steps_keep_retrying_later(shop: BusyShop) -> Repair:
+    def report(flow: Flow) -> None:
+        flow.step(shop.app.tasks["call"].call())
+
+    fails_while_broken(shop, "call", RetryLater("10m"), retry=100)
+    declare(shop, "report", report)
+    shop.enqueue(5, "report")
+    keep(shop, 50, 10, shop.work)
+    return lambda: shop.app.jobs.cancel(task="report")
+
+
+def polling_hides_no_outage(shop: BusyShop) -> Repair:
+    fails_while_broken(shop, "poll", RetryLater("20s"), retry=100)
+    shop.enqueue(MAX_STUCK_JOBS, "poll")
+    shop.work()
+    shop.enqueue(5, "sync")
+    keep(shop, 2, 1, partial(shop.store.promote, 2 * MAX_STUCK_JOBS), partial(shop.run, "sync"))
+    return lambda: (shop.app.jobs.cancel(task="sync"), shop.meanwhile.append(partial(shop.run, "work")))
+
+
 def brief_fault(shop: BusyShop, error: Exception, minutes: int, **options: Any) -> None:
     fails_while_broken(shop, "call", error, **options)
     shop.enqueue(6, "call")
@@ -250,6 +297,12 @@ def routine_is_retried(shop: BusyShop) -> Repair:
     return lambda: (shop.broken.discard("sync"), shop.advance(MINUTE), shop.work())
 
 
+def routine_postpones_itself(shop: BusyShop, signal: Exception, minutes: int) -> Repair:
+    fails_while_broken(shop, "poll", signal, retry=100)
+    keep(shop, minutes, 10, schedule(shop, "poll", "10m"), shop.work)
+    return lambda: (shop.broken.discard("poll"), shop.advance(MINUTE), shop.work())
+
+
 def routine_is_retried_once(shop: BusyShop) -> None:
     fire = schedule(shop, "sync", "20s", {"failures": 1})
     keep(shop, 8, 1, fire, shop.work)
@@ -311,6 +364,18 @@ HARMLESS = {
     "imports of eight minutes": Situation(long_imports, "warning", "1 running job of work"),
     "polling with Snooze": Situation(partial(jobs_poll, signal=Snooze("1m"))),
     "polling with RetryLater": Situation(partial(jobs_poll, signal=RetryLater("1m"))),
+    "a burst of 429s": Situation(partial(brief_fault, error=RetryLater("2m"), minutes=10, retry=20)),
+    "one more corrupt upload a day later": Situation(one_more_file_is_rejected_a_day_later, "warning", "of thumbnail"),
+    "a third of the cards are declined": Situation(
+        partial(payments_keep_failing, fail=1, succeed=2, error=Reject("declined")), "warning", "declined"
+    ),
+    "half of the calls are retried": Situation(
+        partial(calls_keep_failing, error=OSError(), wait="1h", minutes=30, succeed=5)
+    ),
+    "polling that often succeeds": Situation(
+        partial(calls_keep_failing, error=RetryLater("5m"), wait="1h", minutes=40, succeed=1)
+    ),
+    "a routine snoozes for a while": Situation(partial(routine_postpones_itself, signal=Snooze("1m"), minutes=50)),
     "cancellations": Situation(jobs_are_cancelled),
     "a short wait behind urgent jobs": Situation(partial(urgent_jobs_come_first, task="export", minutes=50)),
     "flows wait for three days": Situation(partial(flows_wait, timeout="7d")),
@@ -337,6 +402,24 @@ HARMFUL = {
     ),
     "every code expires": Situation(partial(codes_expire, expire=2, succeed=0), "critical", "100% of its jobs"),
     "a routine fails at every try": Situation(routine_is_retried, "warning", "skipped 1 due time"),
+    "a routine keeps retrying later": Situation(
+        partial(routine_postpones_itself, signal=RetryLater("1m"), minutes=30), "warning", "is being retried"
+    ),
+    "a routine keeps snoozing": Situation(
+        partial(routine_postpones_itself, signal=Snooze("1m"), minutes=70), "warning", "has been snoozing"
+    ),
+    "jobs keep retrying later": Situation(
+        partial(calls_keep_failing, error=RetryLater("5m"), wait="1h", minutes=35), "warning", "none has succeeded"
+    ),
+    "steps keep retrying later": Situation(steps_keep_retrying_later, "warning", "5 jobs of report"),
+    "an outage among many polling jobs": Situation(polling_hides_no_outage, "critical", "5 jobs of sync"),
+    "most calls are retried": Situation(
+        partial(calls_keep_failing, error=OSError(), wait="1h", minutes=20, succeed=1), "warning", "83% of its runs"
+    ),
+    "the first retry is in six hours": Situation(
+        partial(calls_keep_failing, error=KeyError("id"), wait="6h", minutes=0), "warning", "5 jobs of call"
+    ),
+    "batches outgrow the workers": Situation(batches_outgrow_the_workers, "warning", "not shrinking"),
     "a forgotten routine": Situation(routine_is_paused, "warning", "without a reason"),
     "jobs hang until their timeout": Situation(jobs_hang_until_their_timeout, "critical", "5 jobs of fetch"),
     "an event never comes": Situation(partial(flows_wait, timeout="60h"), "warning critical", "5 jobs of approval"),
@@ -375,5 +458,10 @@ ALSO_ON_POSTGRES = (
     "most codes expire",
     "a forgotten routine",
     "a routine hangs",
+    "a routine keeps snoozing",
+    "steps keep retrying later",
+    "most calls are retried",
+    "the first retry is in six hours",
+    "batches outgrow the workers",
 )
 """These use every statement that the situations need. The others differ only in what Python makes of the rows."""

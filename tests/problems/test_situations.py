@@ -80,7 +80,15 @@ def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_onc
 @sqlite_only
 @pytest.mark.parametrize(
     "name",
-    ["three dead letters", "a backlog stays long", "most codes expire", "a forgotten routine", "a routine hangs"],
+    [
+        "three dead letters",
+        "a backlog stays long",
+        "most codes expire",
+        "a forgotten routine",
+        "a routine hangs",
+        "a routine keeps snoozing",
+        "jobs keep retrying later",
+    ],
 )
 def test_doctor_shows_an_advisory_warning_as_a_note(shop: BusyShop, name: str):
     SITUATIONS[name].play(shop)

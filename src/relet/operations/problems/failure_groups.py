@@ -44,9 +44,11 @@ class FailureGroup(msgspec.Struct):
 
 
 class FailureGroups:
-    """The unmuted dead letters, and the retried jobs whose task has not succeeded since they failed."""
+    """The unmuted dead letters, and the retried jobs whose task has not succeeded since they failed, or mostly fails."""
 
-    def __init__(self, facts: ProblemFacts, muted: Collection[str], *, by_task: bool) -> None:
+    def __init__(
+        self, facts: ProblemFacts, muted: Collection[str], mostly_failing: Collection[str], *, by_task: bool
+    ) -> None:
         """Group the jobs. Pass `by_task` if errors are encrypted, so that the keys do not depend on who may read them."""
         self.succeeded_at = dict(sorted((row.task, row.succeeded_at) for row in facts.activity))
         """The time of each task's last success."""
@@ -60,8 +62,9 @@ class FailureGroups:
 
         for job in filter(counts, reversed(facts.dead)):
             self._group_for(job).dead.append(job)
-        for job in filter(counts, sorted(facts.retrying, key=lambda job: job.first_failed_at)):
-            if job.failed_at >= self.succeeded_at.get(job.task, 0):
+        retrying = sorted((*facts.retrying, *facts.retrying_later), key=lambda job: job.first_failed_at)
+        for job in filter(counts, retrying):
+            if job.failed_at >= self.succeeded_at.get(job.task, 0) or job.task in mostly_failing:
                 self._group_for(job).retrying.append(job)
 
     def key_of_job(self, job_id: bytes) -> str:

@@ -12,7 +12,7 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.queues import QueueInfo
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.limits.limits import parse_rates
-from relet.runtime.clock import HOUR, MINUTE
+from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.port.problems import LateTask, Throughput
 
 LATE_US = HOUR
@@ -43,7 +43,7 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     if now - began_at < LATE_US:
         return
     since_at = max(now - LATE_US, began_at + FILL_US + MINUTE) // MINUTE * MINUTE
-    throughput = insights.throughput(name, since_at)
+    throughput = insights.throughput(name, since_at, MINUTE)
     if _uses_its_limit(snapshot, queue, throughput, now - since_at):
         return
     late = [
@@ -57,7 +57,7 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     if first := _first_starved(snapshot, name, late):
         because = f"none of them has started in the last {format_us(LATE_US)}"
         advice = f"give the task a higher priority or its own queue, or {advice}"
-    elif not _is_shrinking(snapshot, name, late, throughput, since_at):
+    elif not _is_shrinking(snapshot, name, late, throughput, since_at) or _has_grown(snapshot, name, late, began_at):
         first = late[0]
         because = f"the backlog is not shrinking ({snapshot.jobs_wait(queue.ready)})"
     else:
@@ -86,6 +86,14 @@ def _first_starved(snapshot: Snapshot, queue: str, late: Sequence[LateTask]) -> 
     if any(one.task not in active for one in late):
         active |= {run.task for run in snapshot.runs if run.queue == queue}
     return next((one for one in late if one.task not in active), None)
+
+
+def _has_grown(snapshot: Snapshot, queue: str, late: Sequence[LateTask], began_at: int) -> bool:
+    """Return whether a backlog has grown over its whole life, or the last day, as it can while it shrinks between batches."""
+    since_at = ceil(max(snapshot.now - DAY, began_at + FILL_US + MINUTE) / HOUR) * HOUR
+    if since_at >= snapshot.now - LATE_US:
+        return False
+    return not _is_shrinking(snapshot, queue, late, snapshot.store.insights.throughput(queue, since_at, HOUR), since_at)
 
 
 def _is_shrinking(

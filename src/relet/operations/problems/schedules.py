@@ -13,7 +13,7 @@ from relet.formats.duration import format_us
 from relet.formats.ids import id_text
 from relet.formats.localtime import zone_of
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
-from relet.operations.problems.runs import hung_runs, is_overdue
+from relet.operations.problems.runs import LONG_RUN_US, hung_runs, is_overdue
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.rules.monitoring.cause import display_line
@@ -35,7 +35,9 @@ LONG_WAIT_US = DAY
 def schedule_problems(snapshot: Snapshot) -> Problems:
     """Report the problems of each routine and schedule that no operator has disabled, or paused with a reason."""
     is_skipping = any(row.live for row in snapshot.facts.schedules)
-    retrying = {job.id: job for job in snapshot.facts.retrying} if is_skipping else {}
+    retrying = (
+        {job.id: job for job in (*snapshot.facts.retrying, *snapshot.facts.retrying_later)} if is_skipping else {}
+    )
     hung = {run.id: run for run in hung_runs(snapshot)} if is_skipping else {}
     for row in snapshot.facts.schedules:
         if row.dormant:
@@ -116,12 +118,13 @@ def _overdue(row: ScheduleRow, snapshot: Snapshot) -> Problems:
 def _skipped(
     row: ScheduleRow, snapshot: Snapshot, retrying: Mapping[bytes, FailedJob], hung: Mapping[bytes, RunningJob]
 ) -> Problems:
-    """Report due times that are skipped behind a run that keeps failing or hangs. A run that is only slow is normal."""
+    """Report due times that are skipped behind a run that keeps failing or snoozing, or hangs. A slow run is normal."""
     if not row.live or row.definition.overlap == "allow":
         return
     job_id = row.live[0]
     run = hung.get(job_id)
     failed = retrying.get(job_id)
+    snoozed = next((job for job in snapshot.facts.snoozing if job.id == job_id), None)
     if run and is_overdue(snapshot, run):
         because = f"has shown no progress for {format_us(snapshot.now - run.progress_at)}"
         since_at = run.progress_at
@@ -130,6 +133,10 @@ def _skipped(
         because = f"has failed and is being retried: {display_line(failed.error)}"
         since_at = failed.first_failed_at
         alert_key = snapshot.failures.key_of_job(job_id)
+    elif snoozed and _keeps_snoozing(snapshot, snoozed):
+        because = f"has been snoozing for {format_us(snapshot.now - snoozed.first_failed_at)}"
+        since_at = snoozed.first_failed_at
+        alert_key = ""
     else:
         return
     what = f"has skipped {plural(row.progress.missed, 'due time')}, because its previous run {because}"
@@ -140,8 +147,18 @@ def _skipped(
 def _keeps_failing(snapshot: Snapshot, job: FailedJob) -> bool:
     """Return whether a job first failed `alert_after` ago, unless its first retry is running or a pause holds it."""
     is_first_retry = job.claimed_at is not None and job.failed_at == job.first_failed_at
-    is_paused = any(queue.paused_at for queue in snapshot.queues if queue.name == job.queue)
-    return not (snapshot.is_recent(job.first_failed_at) or is_first_retry or is_paused)
+    return not (snapshot.is_recent(job.first_failed_at) or is_first_retry or _is_paused(snapshot, job))
+
+
+def _keeps_snoozing(snapshot: Snapshot, job: FailedJob) -> bool:
+    """Return whether a job first snoozed an hour ago, unless it is at work now, or waits for a pause or newer code."""
+    is_at_work = job.claimed_at is not None and not snapshot.is_recent(job.claimed_at)
+    is_held = _is_paused(snapshot, job) or any(wait.name == job.task for wait in snapshot.facts.code_waits)
+    return snapshot.now - job.first_failed_at >= LONG_RUN_US and not (is_at_work or is_held)
+
+
+def _is_paused(snapshot: Snapshot, job: FailedJob) -> bool:
+    return any(queue.paused_at for queue in snapshot.queues if queue.name == job.queue)
 
 
 def _forgotten_pause(row: ScheduleRow, snapshot: Snapshot) -> Problems:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from relet.records.record import decode_string_list
 from relet.records.remote import RemoteTasks
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
+from relet.rules.monitoring.losses import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.schedules.schedule import Mode
@@ -75,9 +77,16 @@ class Snapshot(msgspec.Struct, dict=True):
     @cached_property
     def failures(self) -> FailureGroups:
         """The dead letters and the jobs that are being retried, grouped by cause."""
-        has_failures = self.facts.dead or self.facts.retrying
+        has_failures = self.facts.dead or self.facts.retrying or self.facts.retrying_later
         muted = {row.cause for row in self.store.insights.muted()} if has_failures else set[str]()
-        return FailureGroups(self.facts, muted, by_task=self.store.encryption is not None)
+        return FailureGroups(self.facts, muted, self.mostly_failing, by_task=self.store.encryption is not None)
+
+    @cached_property
+    def mostly_failing(self) -> dict[str, Loss]:
+        """The tasks that have retried several jobs for `alert_after`, and of which four in five runs keep failing."""
+        retried = Counter(job.task for job in self.facts.retrying if not self.is_recent(job.first_failed_at))
+        tasks = (task for task in self.facts.losing_tasks if retried[task] >= CRITICAL_JOBS)
+        return {task: loss for task in tasks if (loss := lasting_errors(self.outcomes(task), self.alert_after_us))}
 
     @cached_property
     def endless_tasks(self) -> set[str]:
@@ -88,6 +97,10 @@ class Snapshot(msgspec.Struct, dict=True):
     def run_totals(self) -> dict[tuple[str, str], RunCounters]:
         """The statistics of all time, by queue and task. They are read only if a run seems to hang."""
         return {(row.queue, row.task): row.figure for row in self.store.insights.run_stats_totals()}
+
+    def outcomes(self, task: str) -> list[Outcomes]:
+        """Read how a task's jobs have ended in the last day, oldest first."""
+        return self.store.insights.task_outcomes(task, [row.queue for row in self.facts.activity if row.task == task])
 
     def is_recent(self, at: int) -> bool:
         """Return whether less than the setting `alert_after` has passed since a time."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import NamedTuple
 
 from relet.runtime.clock import HOUR
@@ -24,6 +25,8 @@ class Outcomes(NamedTuple):
     succeeded: int
     dead: int
     expired: int
+    errors: int = 0
+    """The runs that failed unexpectedly, whether their jobs have died or will be retried."""
 
     @property
     def end_at(self) -> int:
@@ -53,6 +56,8 @@ def lasting_loss(
     for period in reversed(periods):
         lost_now = lost_in(period)
         total_now = max(lost_now, period.succeeded + period.dead + period.expired)
+        if not total_now:
+            continue
         has_recovered = lost_now + next_lost < share / 2 * (total_now + next_total)
         if next_at and (has_recovered or next_at - period.end_at > MAX_GAP_US):
             break
@@ -67,3 +72,9 @@ def lasting_loss(
         next_lost, next_total = lost_now, total_now
         next_at = period.at
     return found
+
+
+def lasting_errors(periods: Sequence[Outcomes], span_us: int) -> Loss | None:
+    """Return the same for a task of which four in five runs keep failing unexpectedly, even if they are retried."""
+    runs = [period._replace(dead=period.errors, expired=0) for period in periods]
+    return lasting_loss(runs, attrgetter("dead"), CRITICAL_SHARE, span_us)

@@ -74,8 +74,10 @@ class FailedJob(NamedTuple):
     """The queue of a job that is being retried."""
     claimed_at: int | None = None
     """When the job's next attempt began, if it is running."""
-    is_rejected: bool = False
-    """Whether the job is dead because its task raised `Reject`."""
+    is_deliberate: bool = False
+    """Whether the task raised `Reject` or `RetryLater`."""
+    retry_at: int | None = None
+    """When the job's next attempt is due, if it is scheduled."""
 
 
 class TaskActivity(NamedTuple):
@@ -149,8 +151,13 @@ class ProblemFacts(NamedTuple):
     dead: list[FailedJob]
     """The newest unresolved dead letters since `old_dead_until`."""
     retrying: list[FailedJob]
+    """The jobs that are being retried after an unexpected error."""
+    retrying_later: list[FailedJob]
+    """The jobs that are being retried because their task raised `RetryLater`."""
+    snoozing: list[FailedJob]
+    """The runs that make a schedule miss its due times and last raised `Snooze`, with the times of their snoozes."""
     losing_tasks: dict[str, int]
-    """The tasks of which jobs have died or expired in this hour or the last, each with its number of expired jobs."""
+    """The tasks of which jobs have failed or expired in this hour or the last, each with its number of expired jobs."""
 
 
 class ProblemInsights(Protocol):
@@ -175,7 +182,7 @@ class ProblemInsights(Protocol):
     def task_outcomes(self, task: str, queues: Sequence[str]) -> list[Outcomes]:
         """Return how a task's jobs have ended, oldest first: by minute for this hour and the last, and by hour for a day.
 
-        Periods in which no job has succeeded, died or expired are left out.
+        Periods in which no job has succeeded, failed or expired are left out.
         """
         ...
 
@@ -197,8 +204,8 @@ class ProblemInsights(Protocol):
         """
         ...
 
-    def throughput(self, queue: str, since_at: int) -> Throughput:
-        """Sum up a queue's runs since a time, which must be a whole minute."""
+    def throughput(self, queue: str, since_at: int, step_us: int) -> Throughput:
+        """Sum up a queue's runs since a time, which must be a multiple of `step_us`. That is a minute or an hour."""
         ...
 
     def unreleased_jobs(self, cap: int) -> dict[str, int]:

@@ -47,11 +47,12 @@ class ProblemReading(StoreMethods):
             worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, old_dead_until = tx.all("problem_times")[0]
             dead = tx.all("problem_dead_jobs", since_at=old_dead_until + 1, cap=failed_cap)
             ready_cap = cap if tx.all("problem_ready_was_claimed", cap=cap) else 0
-            retrying = tx.all(
-                "problem_retrying_jobs", cap=failed_cap, most=min(ready_cap, failed_cap), limit=MAX_STUCK_JOBS
-            )
-            retrying += tx.all("problem_retrying_flows", cap=failed_cap, limit=MAX_STUCK_JOBS)
+            retrying = _retrying(tx, "problem_retrying_jobs", cap=failed_cap, most=min(ready_cap, failed_cap))
+            retrying += _retrying(tx, "problem_retrying_flows", cap=failed_cap)
             schedule_rows = [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)]
+            schedule_rows = _with_blocking_runs(tx, schedule_rows)
+            blocking = [{"job_id": row.live[0]} for row in schedule_rows if row.live]
+            snoozing = tx.each("problem_snoozing_job", blocking) if blocking else ()
             paused = [schedule_row_of(row) for row in tx.all("problem_paused_schedules", limit=schedules)]
             losing = tx.all("problem_losing_tasks", since_at=_last_hour(now_in(tx)), limit=MAX_LOSING_TASKS)
             return ProblemFacts(
@@ -67,7 +68,7 @@ class ProblemReading(StoreMethods):
                 failing={
                     name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL
                 },
-                schedules=with_dormancy(tx, _with_blocking_runs(tx, schedule_rows)),
+                schedules=with_dormancy(tx, schedule_rows),
                 paused_schedules=with_dormancy(tx, paused),
                 code_waits=_by_name(_code_waits(tx, cap, ready_cap)),
                 activity=[TaskActivity(*row) for row in tx.all("problem_activity")],
@@ -75,7 +76,9 @@ class ProblemReading(StoreMethods):
                     FailedJob(job, task, error, at, at, "", None, bool(rejected))
                     for job, task, error, at, rejected in dead
                 ],
-                retrying=[FailedJob(*row) for row in retrying],
+                retrying=[job for job in retrying if not job.is_deliberate],
+                retrying_later=[job for job in retrying if job.is_deliberate],
+                snoozing=[FailedJob(*row) for row in snoozing],
                 losing_tasks=dict(losing),
             )
 
@@ -151,8 +154,8 @@ class ProblemReading(StoreMethods):
                 total += found[0][0] * step / part
         return total
 
-    def throughput(self, queue: str, since_at: int) -> Throughput:
-        return Throughput(*self._read_rows("problem_throughput", queue=queue, since_at=since_at)[0])
+    def throughput(self, queue: str, since_at: int, step_us: int) -> Throughput:
+        return Throughput(*self._read_rows("problem_throughput", queue=queue, since_at=since_at, step_us=step_us)[0])
 
     def unreleased_jobs(self, cap: int) -> dict[str, int]:
         return {row[0]: row[1] for row in self._read_rows("problem_unreleased_jobs", cap=cap)}
@@ -168,6 +171,18 @@ class ProblemReading(StoreMethods):
 def _last_hour(now: int) -> int:
     """Return the beginning of the previous whole hour."""
     return now // HOUR * HOUR - HOUR
+
+
+def _retrying(tx: Tx, statement: str, **caps: int) -> list[FailedJob]:
+    """Read the jobs that are being retried. Many that have raised `RetryLater` must not crowd out the others."""
+
+    def read(excused: int) -> list[FailedJob]:
+        rows = tx.all(statement, **caps, excused=excused, limit=MAX_STUCK_JOBS)
+        return [FailedJob(*row) for row in rows]
+
+    jobs = read(1)
+    deliberate = [job for job in jobs if job.is_deliberate]
+    return deliberate + read(0) if deliberate and len(jobs) >= MAX_STUCK_JOBS else jobs
 
 
 def _with_blocking_runs(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:

@@ -147,49 +147,61 @@ select f.queue, f.task, coalesce(max(f.ran_at), 0), coalesce(max(f.succeeded_at)
 group by f.queue, f.task;
 
 -- name: problem_losing_tasks
--- Return the tasks of which jobs have died or expired in the hours since a time, the worst first (primary key).
+-- Return the tasks of which jobs have failed or expired in the hours since a time, the worst first (primary key).
 select f.task, cast(sum(f.expired) as bigint) from relet.figure f
-where f.step_us = 3600000000 and f.at >= :since_at and f.dead + f.expired > 0
-group by f.task order by sum(f.dead + f.expired) desc, f.task limit :limit;
+where f.step_us = 3600000000 and f.at >= :since_at and f.failed + f.dead + f.expired > 0
+group by f.task order by sum(f.dead + f.expired) desc, sum(f.failed) desc, f.task limit :limit;
 
 -- name: problem_task_outcomes
 -- Return how the jobs of a task in one queue have ended, for each period of one length in a range (primary key).
 with recursive period(at) as (
     select cast(:since_at as bigint) union all select at + :step_us from period where at + :step_us <= :until_at)
-select f.at, f.step_us, f.succeeded, f.dead, f.expired from period p
+select f.at, f.step_us, f.succeeded, f.dead, f.expired, f.failed + f.dead - f.excused from period p
 lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue and f.task = :task
-where f.succeeded + f.dead + f.expired > 0;
+where f.succeeded + f.failed + f.dead + f.expired > 0;
 
 -- name: problem_retrying_jobs
 -- Return the jobs whose last attempt failed, among the next `:cap` of each state. For a job that a breaker has
--- postponed since, the attempt before that counts.
+-- postponed since, the attempt before that counts. `RetryLater` counts only if `:excused` is 1.
 select c.job_id, j.task, case when a.error like '{ "$encrypted"%' then a.error else substr(a.error, 1, 400) end, a.ended_at,
-       (select min(f.ended_at) from relet.attempt f
-        where f.job_id = c.job_id and f.epoch > a.epoch - c.attempt and f.outcome = a.outcome),
-       j.queue, c.claimed_at
-from (select job_id, attempt, cast(null as bigint) as claimed_at,
+       (select f.ended_at from relet.attempt f
+        where f.job_id = c.job_id and f.epoch > a.epoch - c.attempt and f.outcome = a.outcome order by f.epoch limit 1),
+       j.queue, c.claimed_at, a.outcome = 'retry_later', c.run_at
+from (select job_id, attempt, cast(null as bigint) as claimed_at, run_at,
              case when breaker is null or attempt = 0 then epoch else (
                  select max(x.epoch) from relet.attempt x where x.job_id = s.job_id and x.outcome <> 'snooze') end as epoch
-      from (select job_id, attempt, epoch, breaker from relet.scheduled where run_at is not null order by run_at limit :cap) s
-      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.ready limit :most) r
+      from (select job_id, attempt, epoch, breaker, run_at from relet.scheduled
+            where run_at is not null order by run_at limit :cap) s
+      union all select job_id, attempt, null, null, epoch from (select job_id, attempt, epoch from relet.ready limit :most) r
                 where r.attempt > 0
-      union all select job_id, attempt, null, epoch from (select job_id, attempt, epoch from relet.waiting limit :cap) w
-      union all select job_id, attempt, claimed_at, epoch - 1 from relet.running) c
+      union all select job_id, attempt, null, null, epoch from (select job_id, attempt, epoch from relet.waiting limit :cap) w
+      union all select job_id, attempt, claimed_at, null, epoch - 1 from relet.running) c
 lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
 lookup join relet.job j on j.id = c.job_id
-where c.attempt > 0 and a.outcome in ('failure', 'timeout', 'child_died', 'crash')
+where c.attempt > 0 and a.outcome in ('failure', 'timeout', 'child_died', 'crash', 'retry_later')
+  and (:excused = 1 or a.outcome <> 'retry_later')
 limit :limit;
 
 -- name: problem_retrying_flows
 -- Return the same for the flows (flag 512) that wait for the next try of a failed step.
 select c.job_id, c.task, min(case when s.error like '{ "$encrypted"%' then s.error else substr(s.error, 1, 400) end),
-       a.ended_at, min(s.started_at), c.queue
-from (select job_id, task, queue, epoch, flags from relet.scheduled where run_at is not null order by run_at limit :cap) c
+       a.ended_at, min(s.started_at), c.queue, cast(null as bigint),
+       min(case when s.error_kind like '%RetryLater' then 1 else 0 end) = 1, min(c.run_at)
+from (select job_id, task, queue, epoch, flags, run_at from relet.scheduled where run_at is not null order by run_at limit :cap) c
 lookup join relet.step s on s.job_id = c.job_id and s.state = 'open' and s.kind = 'step'
 lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
-where c.flags & 512 <> 0 and s.tries > 0 and s.error <> '' and s.error_kind not like '%RetryLater'
+where c.flags & 512 <> 0 and s.tries > 0 and s.error <> '' and (:excused = 1 or s.error_kind not like '%RetryLater')
 group by c.job_id, c.task, c.queue, a.ended_at
 limit :limit;
+
+-- name: problem_snoozing_job
+-- Return the same for one job if its last run raised `Snooze`, unless a breaker or a customer's pause has postponed it.
+select a.job_id, j.task, case when a.error like '{ "$encrypted"%' then a.error else substr(a.error, 1, 400) end, a.ended_at,
+       (select f.ended_at from relet.attempt f where f.job_id = a.job_id and f.outcome = 'snooze' order by f.epoch limit 1),
+       j.queue, (select u.claimed_at from relet.running u where u.job_id = a.job_id)
+from (select job_id, outcome, error, ended_at from relet.attempt where job_id = :job_id order by epoch desc limit 1) a
+lookup join relet.job j on j.id = a.job_id
+where a.outcome = 'snooze' and (select s.breaker from relet.scheduled s where s.job_id = a.job_id) is null;
 
 -- name: problem_runs
 -- Return the running jobs, the earliest claimed first. Progress without a time was reported by release 0.2.0, and
@@ -297,14 +309,14 @@ select count(*) from (
     where r.ready_at >= :since_at limit :limit) c;
 
 -- name: problem_throughput
--- Sum up the runs of a queue that have ended in the minutes since a time (primary key): all of them, those known to
+-- Sum up the runs of a queue that have ended in the periods since a time (primary key): all of them, those known to
 -- have waited for at most half an hour, and their total duration.
 with recursive period(at) as (
-    select cast(:since_at as bigint) union all select at + 60000000 from period where at + 60000000 <= (select relet.now_us()))
+    select cast(:since_at as bigint) union all select at + :step_us from period where at + :step_us <= (select relet.now_us()))
 select cast(coalesce(sum(f.succeeded + f.failed + f.dead + f.cancelled + f.snoozed + f.released), 0) as bigint),
        cast(coalesce(sum(f.wait_0 + f.wait_1 + f.wait_2 + f.wait_3 + f.wait_4 + f.wait_5 + f.wait_6 + f.wait_7 + f.wait_8
                          + f.wait_9 + f.wait_10 + f.wait_11 + f.wait_12 + f.wait_13 + f.wait_14 + f.wait_15), 0) as bigint),
        cast(coalesce(sum(f.run_us), 0) as bigint)
 from period p
-lookup join relet.figure f on f.step_us = 60000000 and f.at = p.at and f.queue = :queue
+lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue
 where f.step_us > 0;
