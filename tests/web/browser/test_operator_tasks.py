@@ -46,8 +46,12 @@ class Operator:
         self._count()
         if selector.startswith("nav") and self.page.is_visible(".fold summary"):
             self.page.click(".fold summary")
+        target = self.page.locator(selector).first
+        if target.evaluate("one => Boolean(one.closest('.more-problems'))"):
+            self._count()
+            self.page.click(".more-problems summary")
         with self.page.expect_navigation():
-            self.page.locator(selector).first.click()
+            target.click()
 
     def types(self, selector: str, text: str) -> None:
         self._count()
@@ -120,7 +124,7 @@ def test_operator_can_fix_common_problems_in_the_dashboard_within_three_clicks(o
     until(lambda: app.bulk.list()[0].state == "undone")
     assert app.jobs.cancel(tenant="soylent") == 5
     # Retry all dead letters with the same cause after a fix.
-    operator.begins("a:text-is('Review')", "tr:has-text('the mailbox') >> text=Retry all")
+    operator.begins("nav >> text=Dead letters", "tr:has-text('the mailbox') >> text=Retry all")
     operator.reads(".confirm", "shop.send_receipt", "the mailbox does not exist")
     operator.clicks("button.strong")
     until(lambda: not app.dead.count(task="shop.send_receipt"))
