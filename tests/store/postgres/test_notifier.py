@@ -2,6 +2,7 @@
 
 import select
 from collections.abc import Callable
+from itertools import groupby
 
 import psycopg
 import pytest
@@ -127,9 +128,15 @@ def received(*sleepers: Sleeper) -> list[set[Notification]]:
 
 
 @pytest.mark.slow
-def test_each_job_wakes_one_random_worker_and_one_backup_on_their_own_channels(open_store: Open, url: str):
+@pytest.mark.parametrize("busy", [0, 3, 4])
+def test_each_job_wakes_one_worker_and_one_backup_on_their_own_channels(open_store: Open, url: str, busy: int):
     sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(4)]
-    producer, chosen = open_store(), set()
+    producer, chosen = open_store(), []
+    for sleeper in sleepers[:busy]:
+        put_new(producer)
+        assert len(sleeper.claim()) == 1
+        assert sleeper.claim() == ()
+    received(*sleepers)
     with psycopg.connect(url, autocommit=True) as common_channel:
         common_channel.execute("listen relet_relet")
         for _ in range(100):
@@ -137,10 +144,13 @@ def test_each_job_wakes_one_random_worker_and_one_backup_on_their_own_channels(o
 
             told = received(*sleepers)
             assert (told.count({NOW}), told.count({BACKUP}), told.count(set())) == (1, 1, 2)
-            chosen.add(told.index({NOW}))
+            chosen.append(told.index({NOW}))
         common_channel.execute("select")
         assert list(common_channel.notifies(timeout=0)) == []
-    assert len(chosen) == 4
+    if busy:
+        assert set(chosen) == ({3} if busy == 3 else {0, 1, 2, 3})
+    else:
+        assert len(list(groupby(chosen))) < 25, "idle workers keep their order for a while"
 
 
 @pytest.mark.slow

@@ -15,11 +15,13 @@ alter table relet.session
     add column task_hashes bigint[] generated always as (case when ended_at is null then relet.hash_names(tasks) end) stored;
 
 -- Returns the first few sleeping workers that can run a job, in an order that `seed` shuffles. The workers in `last`
--- come after all others. `is_sure` is true if the worker listens on its own channel and can take the job at once.
+-- come after all others, and `only_idle` leaves out those that run a job. `is_sure` is true if the worker listens on
+-- its own channel and can take the job at once.
 --
 -- A worker holds an advisory lock while it listens on its own channel, so the lock disappears with a killed process.
 -- One expression tries the lock and releases it, so that no cancellation can come in between.
-create function relet.sleepers_for(job_queue text, job_task text, job_needs text, seed bigint, last uuid[])
+create function relet.sleepers_for(job_queue text, job_task text, job_needs text, seed bigint, last uuid[],
+                                   only_idle boolean)
     returns table (id uuid, is_sure boolean, sleepers bigint) language sql stable as $$
     select s.id,
            case when s.tier > 0 or not s.offers::jsonb @> coalesce(job_needs, '[]')::jsonb then false
@@ -34,39 +36,52 @@ create function relet.sleepers_for(job_queue text, job_task text, job_needs text
           offset 0) s
     where case when s.queues = '[]' or s.queues::jsonb ?| array[job_queue, '*']
                then hashtextextended(job_task collate "C", 0) = any(s.task_hashes) end
+      and (not only_idle or s.sleepers = 1
+           or (select true from relet.running r where r.session_id = s.id limit 1) is null)
     limit 3
 $$;
 
 -- Wakes a worker for one ready job, if possible one that is not in `woken`. Returns `woken` with that worker added.
 --
--- The worker is chosen at random, and is notified on its own channel with the job's lane. A second one is notified as
--- its backup, and looks for the job a moment later, in case the first is frozen or its host is lost. The backup stays
--- the same for a second, so that it can look once for many jobs.
+-- The worker is notified on its own channel with the job's lane. Workers that run no job go first, in an order that
+-- lasts ten seconds, because a job is cheaper in a worker that has just had one. If all run jobs, the choice is random.
 --
--- A worker that may not take the job is woken too, on the common channel, but up to two more are then woken with it.
+-- A second worker is notified as its backup, and looks for the job a moment later, in case the first is frozen or its
+-- host is lost. The backup follows the lasting order too, so that it can look once for many jobs.
+--
+-- A worker that may not take the job is woken too, on the common channel, but a few more are then woken with it.
 -- That includes remote workers and those of older versions.
 create function relet.ring_for(job_queue text, job_rank bigint, job_task text, job_needs text, woken uuid[])
     returns uuid[] language plpgsql as $$
 declare
-    seed bigint := (random() * 1e9)::bigint;
+    lasting_seed bigint := relet.now_us() / 10000000;
+    seed bigint;
+    only_idle boolean;
     sleeper record;
     chosen uuid;
     unsure text;
     has_others boolean := false;
 begin
-    for sleeper in select * from relet.sleepers_for(job_queue, job_task, job_needs, seed, woken) loop
-        woken := woken || sleeper.id;
-        if sleeper.is_sure then
-            chosen := sleeper.id;
-            has_others := sleeper.sleepers > 1;
-            perform relet.wake('relet_' || replace(chosen::text, '-', ''), 'now ' || job_rank || ' ' || job_queue);
-            exit;
-        end if;
-        unsure := concat_ws(' ', unsure, sleeper.id);
+    foreach only_idle in array array[true, false] loop
+        seed := case when only_idle then lasting_seed else (random() * 1e9)::bigint end;
+        for sleeper in select * from relet.sleepers_for(job_queue, job_task, job_needs, seed, woken, only_idle) loop
+            exit when only_idle and sleeper.id = any(woken);
+            continue when strpos(unsure, sleeper.id::text) > 0;
+            woken := woken || sleeper.id;
+            if sleeper.is_sure then
+                chosen := sleeper.id;
+                has_others := sleeper.sleepers > 1;
+                perform relet.wake('relet_' || replace(chosen::text, '-', ''), 'now ' || job_rank || ' ' || job_queue);
+                exit;
+            end if;
+            unsure := concat_ws(' ', unsure, sleeper.id);
+        end loop;
+        exit when chosen is not null;
     end loop;
     if has_others then
-        seed := relet.now_us() / 1000000;
-        for sleeper in select * from relet.sleepers_for(job_queue, job_task, job_needs, seed, array[chosen]) loop
+        for sleeper in
+            select * from relet.sleepers_for(job_queue, job_task, job_needs, lasting_seed, array[chosen], false)
+        loop
             exit when sleeper.id = chosen;
             if sleeper.is_sure then
                 perform relet.wake('relet_' || replace(sleeper.id::text, '-', ''), 'backup ' || job_rank || ' ' || job_queue);
