@@ -62,6 +62,8 @@ class Row(NamedTuple):
     measure: Callable[[Running, float], Figures]
     measured: Side
     baseline: Side
+    periods: int = 1
+    """How many times `--seconds` a measurement lasts. A percentile or a difference needs longer than a mean."""
 
 
 class Pair(NamedTuple):
@@ -160,6 +162,7 @@ ROWS = {
         _slow_stream,
         Side(systems.RELET, workers=50),
         Side(systems.RELET),
+        periods=4,
     ),
     "queues": Row(
         "99th percentile of the start with 500 queues, against one",
@@ -167,6 +170,7 @@ ROWS = {
         _steady,
         Side(systems.grown(queues=500)),
         Side(systems.grown(queues=1)),
+        periods=4,
     ),
     "native": Row(
         "processor time of a native job, against Dramatiq on Redis",
@@ -227,9 +231,9 @@ def _measure_row(rig: Rig, row: Row) -> list[Pair]:
     with _started(rig, row.baseline) as baseline, _started(rig, row.measured) as measured:
         for number in range(1, rig.rounds + 1):
             with _frozen(measured):
-                baseline_figures = row.measure(baseline, rig.seconds)
+                baseline_figures = row.measure(baseline, row.periods * rig.seconds)
             with _frozen(baseline):
-                pairs.append(Pair(row.measure(measured, rig.seconds), baseline_figures))
+                pairs.append(Pair(row.measure(measured, row.periods * rig.seconds), baseline_figures))
             log(f"round {number} of {rig.rounds}: {row.title}")
             for side, figures in pairs[-1]._asdict().items():
                 log(f"  {side}: {', '.join(f'{value:,.1f} {name}' for name, value in figures.items())}")
