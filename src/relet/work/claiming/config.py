@@ -152,7 +152,7 @@ def worker_config(
 
 
 def refuse_too_few_connections(settings: Settings, of_app: Settings) -> None:
-    """Raise SettingsError if a worker with these settings could not get the connections that it needs."""
+    """Raise SettingsError if the worker's connection settings differ from the app's, or allow too few connections."""
     for name in ("max_connections", "password_function"):
         if getattr(settings, name) != getattr(of_app, name):
             raise SettingsError(

@@ -13,7 +13,7 @@ RECHECK_US = 100 * MS
 
 
 class ConnectionWait:
-    """How long a run has waited for its transactions. The run's thread records it, and its timer's thread reads it."""
+    """How long a run has waited for its transactions. The run's thread writes this, and the timer reads it."""
 
     def __init__(self) -> None:
         self._state: tuple[int, int | None] = (0, None)
