@@ -1,4 +1,4 @@
-"""A migration step takes its table locks before it does any work, and gives way to a worker that holds one."""
+"""A migration step does not disturb running workers. It locks first, gives way to them, and hides no rows from them."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +20,7 @@ STRONGEST_LOCKS = """
 select relation::regclass::text, max(array_position(%(modes)s, mode)) from pg_locks
 where pid = pg_backend_pid() and relation = any(%(tables)s) and mode = any(%(modes)s) group by relation
 """
+FILES = "select oid, relfilenode from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
 
 
 def migrate_to(url: str, last: int) -> None:
@@ -41,6 +42,19 @@ def test_step_that_blocks_several_tables_locks_them_all_first(pg_url: str):
             connection.commit()
 
             assert len(at_end) == 1 or at_start == at_end, f"step {step.version}"
+
+
+def test_no_step_rewrites_a_table(pg_url: str):
+    """A rewritten table looks empty to a transaction that began earlier (PostgreSQL's manual, "MVCC Caveats")."""
+    migrate_to(pg_url, FIRST_RELEASED_SCHEMA)
+    with psycopg.connect(pg_url) as connection:
+        for step in steps("postgres")[FIRST_RELEASED_SCHEMA:]:
+            before = dict(connection.execute(FILES).fetchall())
+            connection.execute(step.text.encode())
+            rewritten = [oid for oid, file in connection.execute(FILES) if before.get(oid, file) != file]
+            connection.commit()
+
+            assert not rewritten, f"step {step.version}"
 
 
 @pytest.mark.slow

@@ -11,8 +11,18 @@ create index schedule_settled on relet.schedule (settled_until);
 create function relet.hash_names(names text) returns bigint[] language sql immutable
     as $$ select array(select hashtextextended(n collate "C", 0) from jsonb_array_elements_text(names::jsonb) n) $$;
 
-alter table relet.session
-    add column task_hashes bigint[] generated always as (case when ended_at is null then relet.hash_names(tasks) end) stored;
+-- A generated column would rewrite the table, and a worker that was just reading it would not find its session.
+alter table relet.session add column task_hashes bigint[];
+update relet.session set task_hashes = relet.hash_names(tasks) where ended_at is null;
+
+-- Keeps `task_hashes` in step with `tasks`, also for workers of earlier versions.
+create function relet.set_task_hashes() returns trigger language plpgsql as $$
+begin
+    new.task_hashes := case when new.ended_at is null then relet.hash_names(new.tasks) end;
+    return new;
+end $$;
+create trigger tasks_changed before insert or update of tasks, ended_at on relet.session
+    for each row execute function relet.set_task_hashes();
 
 -- Returns the first few sleeping workers that can run a job, in an order that `seed` shuffles. The workers in `last`
 -- come after all others, and `only_idle` leaves out those that run a job. `is_sure` is true if the worker listens on

@@ -270,10 +270,19 @@ create table relet.session (
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
     loaded_at bigint,                   -- The start of the process's first session.
     timeouts text,                      -- A JSON object by task name. Null for older workers.
-    task_hashes bigint[] generated always as (case when ended_at is null then relet.hash_names(tasks) end) stored
+    task_hashes bigint[]                -- The hashes of `tasks`. Null once the session has ended.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
+
+-- Keeps `task_hashes` in step with `tasks`, also for workers of earlier versions.
+create function relet.set_task_hashes() returns trigger language plpgsql as $$
+begin
+    new.task_hashes := case when new.ended_at is null then relet.hash_names(new.tasks) end;
+    return new;
+end $$;
+create trigger tasks_changed before insert or update of tasks, ended_at on relet.session
+    for each row execute function relet.set_task_hashes();
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one
 -- accepts none.
