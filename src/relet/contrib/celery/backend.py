@@ -15,7 +15,7 @@ from relet.introspection.celery import backends, exceptions, results, states
 from relet.job.steps import FOREVER_US
 from relet.runtime.clock import MS, SECOND, pause
 from relet.store.jobs.adapters import count_fields, take_lock
-from relet.store.port.adapters import counter_key
+from relet.store.port.adapters import celery_chord_key, counter_key
 
 POLL_SECONDS = 0.05
 SHORTEST_PAUSE_US = MS
@@ -143,10 +143,10 @@ class Backend(backends.KeyValueStoreBackend):
             self.is_failing_chord = False
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
-        self._bridge.put(_chord_key(group_id, "size"), str(chord_size))
+        self._bridge.put(celery_chord_key(group_id, "size"), str(chord_size))
 
     def add_to_chord(self, group_id: str, result: Any) -> None:
-        self._bridge.put(_chord_key(group_id, "added"), "", field=result.id)
+        self._bridge.put(celery_chord_key(group_id, "added"), "", field=result.id)
 
     def apply_chord(self, header_result_args: Any, _body: object, **_options: object) -> None:
         """Save the shape of a header with nested groups. A lazy header is not evaluated."""
@@ -162,24 +162,24 @@ class Backend(backends.KeyValueStoreBackend):
         base = cast("Any", self)
         position = LAST_POSITION if request.group_index is None else request.group_index
         member = base.encode([position, request.id, state, base.encode_result(result, state)])
-        self._bridge.put(_chord_key(group, "ended"), _to_text(member), field=str(request.id))
+        self._bridge.put(celery_chord_key(group, "ended"), _to_text(member), field=str(request.id))
         if (members := self._members_if_complete(group)) is None:
             return
         # The lock chooses one of the members that end together. A failed chord can still succeed after a retry.
         has_failed = any(state in states.PROPAGATE_STATES for _, _, state, _ in members)
-        lock = _chord_key(group, "failed" if has_failed else "succeeded")
+        lock = celery_chord_key(group, "failed" if has_failed else "succeeded")
         if self._bridge.write(partial(take_lock, lock, str(request.id), KEEP_US)):
             self._continue_chord(group, self.app.signature(request.chord), members)
 
     def _members_if_complete(self, group: str) -> list[Any] | None:
         bridge = self._bridge
-        size = bridge.get(_chord_key(group, "size"))
+        size = bridge.get(celery_chord_key(group, "size"))
         # The member has been committed before this count, so of two members that end together, one sees both.
         # Celery sets the size only before it sends the last member. Counting until then keeps the counter up to date.
         ended, added = bridge.write(partial(count_fields, _counted_keys(group), 2 * KEEP_US))
         if size is None or ended < int(size) + added:
             return None
-        rows = bridge.read(lambda store: store.read_values([_chord_key(group, "ended")]))
+        rows = bridge.read(lambda store: store.read_values([celery_chord_key(group, "ended")]))
         if len(rows) < int(size) + added:  # Members have expired, or the chord has just been continued.
             return None
         members = [cast("Any", self).decode(_from_text(text)) for _, text in rows]
@@ -193,7 +193,7 @@ class Backend(backends.KeyValueStoreBackend):
             self.chord_error_from_stack(body, failure)
         else:
             keys = _counted_keys(group)
-            self._bridge.delete(_chord_key(group, "size"), *keys, *map(counter_key, keys))
+            self._bridge.delete(celery_chord_key(group, "size"), *keys, *map(counter_key, keys))
 
     def _chord_results(self, group: str, members: Sequence[Any]) -> list[Any]:
         base = cast("Any", self)
@@ -207,12 +207,8 @@ class Backend(backends.KeyValueStoreBackend):
         return [value for *_, value in members]
 
 
-def _chord_key(group: str, part: str) -> str:
-    return f"celery-chord-{part}-{group}"
-
-
 def _counted_keys(group: str) -> list[str]:
-    return [_chord_key(group, "ended"), _chord_key(group, "added")]
+    return [celery_chord_key(group, "ended"), celery_chord_key(group, "added")]
 
 
 def _to_text(value: str | bytes) -> str:

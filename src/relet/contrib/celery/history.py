@@ -14,6 +14,7 @@ from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.formats.moment import from_at
 from relet.introspection.celery import backends, states
 from relet.job.job import Claim, options_of
+from relet.store.port.adapters import celery_run_key
 
 BEGINS_WITHIN_SECONDS = 0.1
 """A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
@@ -34,10 +35,6 @@ class LastRun(msgspec.Struct, frozen=True):
     """Whether the task has rejected its message in that run, so that the next one gets it as redelivered."""
 
 
-def _last_run_key(job_id: bytes) -> str:
-    return f"celery-run-{job_id.hex()}"
-
-
 def revoked_key(task_id: str) -> str:
     """Return the key that marks a revoked task which had no job to cancel, such as a later step of a chain."""
     return f"celery-revoked-{task_id}"
@@ -49,11 +46,11 @@ def forgotten_key(job_id: bytes) -> str:
 
 
 def read_last_run(bridge: Bridge, job_id: bytes) -> LastRun:
-    return msgspec.json.decode(bridge.get(_last_run_key(job_id)) or "{}", type=LastRun)
+    return msgspec.json.decode(bridge.get(celery_run_key(job_id)) or "{}", type=LastRun)
 
 
 def save_last_run(bridge: Bridge, job_id: bytes, run: LastRun, keep_us: int = KEEP_US) -> None:
-    bridge.put(_last_run_key(job_id), msgspec.json.encode(run).decode(), keep_us)
+    bridge.put(celery_run_key(job_id), msgspec.json.encode(run).decode(), keep_us)
 
 
 def mark_not_begun(bridge: Bridge, job_id: bytes, last: LastRun, starts: int) -> None:

@@ -2,8 +2,6 @@
 
 That is its result in Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions
 leave both, because a result has its own lifetime, and a bulk action can be undone.
-
-The keys of the Celery adapter are repeated here, because the process that deletes a job need not have Celery.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from relet.job.job import options_of
 from relet.job.state import State
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.port.adapters import counter_key, related_key
+from relet.store.port.adapters import celery_chord_key, celery_run_key, counter_key, related_key
 
 ERASED = "[erased]"
 _ARGUMENT_FIELDS = ("patch", "words", "args")
@@ -42,22 +40,22 @@ def _erase_celery_results(tx: Tx, job_ids: Sequence[bytes]) -> None:
     deleted = set(job_ids)
     jobs = {job_id: options_of(text) for job_id, text in tx.each("job_options", _by_id(job_ids))}
     groups = {group for options in jobs.values() for group in options.related_ids}
-    found = _existing_keys(tx, [_ended_members_key(group) for group in groups])
-    chords = {group for group in groups if _ended_members_key(group) in found}
+    found = _existing_keys(tx, [celery_chord_key(group, "ended") for group in groups])
+    chords = {group for group in groups if celery_chord_key(group, "ended") in found}
     unfinished = {group for group in chords if _can_finish(tx, group, deleted)}
-    ended_members = [_ended_members_key(group) for group in chords - unfinished]
+    ended_members = [celery_chord_key(group, "ended") for group in chords - unfinished]
     keys = [*ended_members, *map(counter_key, ended_members)]
     taken_over = _ids_with_successor(tx, {each.external_id for each in jobs.values() if each.external_id}, deleted)
     for job_id, options in jobs.items():
-        keys.append(f"celery-run-{job_id.hex()}")  # It holds the arguments of a retry.
+        keys.append(celery_run_key(job_id))
         if unfinished.isdisjoint(options.related_ids) and options.external_id not in taken_over:
-            keys.append(f"celery-task-meta-{options.external_id or id_text(job_id)}")
+            keys.append(f"celery-task-meta-{options.external_id or id_text(job_id)}")  # Celery's own key.
     _delete_values(tx, keys)
 
 
 def _can_finish(tx: Tx, group: str, deleted: set[bytes]) -> bool:
     """Return whether a chord may still need its members' results. A failed chord does until no member can be retried."""
-    if not _existing_keys(tx, [f"celery-chord-failed-{group}"]):
+    if not _existing_keys(tx, [celery_chord_key(group, "failed")]):
         return True
     members = {bytes.fromhex(field) for (field,) in tx.all("adapter_fields", key=related_key(group), limit=_NO_LIMIT)}
     states = tx.each("job_state", _by_id([*members - deleted]))
@@ -127,7 +125,3 @@ def _by_id(job_ids: Sequence[bytes]) -> list[dict[str, bytes]]:
 
 def _corrections_key(job_id: bytes) -> str:
     return f"corrections-{job_id.hex()}"
-
-
-def _ended_members_key(group: str) -> str:
-    return f"celery-chord-ended-{group}"

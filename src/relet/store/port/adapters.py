@@ -55,3 +55,16 @@ def related_key(external_id: str) -> str:
 def counter_key(key: str) -> str:
     """Return the key of the counter that `count_fields` keeps for a key. Delete the two together."""
     return f"count-of-{key}"
+
+
+# The store erases the following values with their job, and the process that deletes a job need not have Celery.
+
+
+def celery_run_key(job_id: bytes) -> str:
+    """Return the key of the latest run that Celery has seen of this job. It holds the arguments of a retry."""
+    return f"celery-run-{job_id.hex()}"
+
+
+def celery_chord_key(group: str, part: str) -> str:
+    """Return the key of one part of a chord's state, such as its size or its ended members."""
+    return f"celery-chord-{part}-{group}"
