@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from benchmarks.peers.systems import Runtime, System
+from relet import __version__
 
 HERE = Path(__file__).parent
 ADAPTERS = HERE / "adapters"
@@ -67,7 +68,8 @@ class Environment:
         if system.runtime == "node":
             return json.loads((self.modules / "node_modules" / package / "package.json").read_text())["version"]
         if system.runtime == "relet":
-            return importlib.metadata.version(package)
+            # The metadata of an editable install keeps the version at which it was installed.
+            return __version__ if package == "relet" else importlib.metadata.version(package)
         directories = [str(directory) for directory in self.python.parents[1].glob("lib/python*/site-packages")]
         return next(iter(importlib.metadata.distributions(name=package, path=directories))).version
 
