@@ -36,9 +36,8 @@ if __name__ == "__main__":
 
 
 @pytest.fixture(scope="module", params=["f7ab320", "2ea93a75"])
-def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    found = sources_of(request.param, tmp_path_factory.mktemp("release"))
-    return found or pytest.skip("this clone has no history down to that release: git fetch --unshallow")
+def release(request: pytest.FixtureRequest) -> Path:
+    return sources_of(request.param)
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])

@@ -17,7 +17,7 @@ import apsw
 from apsw.shell import Shell
 
 from tests.support.postgres import PostgresServer
-from tests.upgrade.sources import sources_of
+from tests.upgrade.sources import extract
 
 HERE = Path(__file__).parent
 
@@ -25,7 +25,7 @@ HERE = Path(__file__).parent
 def main(commit: str) -> None:
     with TemporaryDirectory() as name, PostgresServer.launch() as server:
         folder = Path(name)
-        source = sources_of(commit, folder)
+        source = extract(commit, folder)
         assert source is not None, f"there is no commit {commit} here"
         version = max(int(step.name[:4]) for step in source.glob("relet/store/*/[0-9]*.sql"))
         urls = {"sqlite": f"sqlite:///{folder}/shop.db", "postgres": server.url(server.create_database())}

@@ -1,7 +1,14 @@
 """Extracts the source of earlier versions from the git history."""
 
+import os
 import subprocess
+from contextlib import suppress
 from pathlib import Path
+from tempfile import mkdtemp
+
+import pytest
+
+from tests.support.postgres import PLACE
 
 ROOT = Path(__file__).parents[2]
 
@@ -9,10 +16,25 @@ RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244", 38: "
 """The released commits, by the version of their schema."""
 
 
-def sources_of(commit: str, place: Path) -> Path | None:
+def extract(commit: str, place: Path) -> Path | None:
     """Extract the package of that commit below `place` and return its path, or None if this clone lacks the commit."""
     archive = subprocess.run(["git", "archive", commit, "src/relet"], cwd=ROOT, check=False, capture_output=True)
     if archive.returncode:
         return None
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=place, check=True)
     return place / "src"
+
+
+def sources_of(commit: str) -> Path:
+    """Return the path of that commit's package, or skip the test.
+
+    All tests of a session share one copy, so that Python compiles it only once.
+    """
+    shared = Path(os.environ[PLACE], f"sources-{commit}")
+    if not shared.exists():
+        extracted = extract(commit, Path(mkdtemp(dir=shared.parent)))
+        if extracted is None:
+            pytest.skip("this clone has no history down to that release: git fetch --unshallow")
+        with suppress(OSError):  # Another process may have been faster.
+            extracted.rename(shared)
+    return shared

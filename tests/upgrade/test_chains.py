@@ -41,7 +41,7 @@ print(*(job.id for job in [*jobs, in_thread.options(after=[jobs[0]]).enqueue()])
 def test_outdated_worker_skips_jobs_that_need_the_previous_result_in_a_chain(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
-    old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = sources_of("2ea93a75")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(TASKS)
     assert deployment.start(new, "migrate", "-m", "relet", "migrate").wait(60) == 0

@@ -51,7 +51,7 @@ class Release:
     """Runs an earlier release on a local cluster."""
 
     def __init__(self, schema: int, folder: Path) -> None:
-        sources = sources_of(RELEASES[schema], folder) or pytest.skip("this clone has no history down to that release")
+        sources = sources_of(RELEASES[schema])
         self.prefix = ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={sources}"]
         self._schema = schema
         self._folder = folder

@@ -34,7 +34,7 @@ def chat(flow: Flow, seen: list[str]) -> list[str]:
 def test_flows_receive_events_while_old_and_new_releases_run_side_by_side(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
-    old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = sources_of("2ea93a75")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(FLOWS)
 
@@ -79,7 +79,7 @@ def rounds(flow: Flow, seen: str) -> str:
 def test_old_release_neither_runs_a_flow_with_new_cursors_nor_deletes_its_events(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
-    old = sources_of("dd11c244", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = sources_of("dd11c244")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(CURSORS)
 

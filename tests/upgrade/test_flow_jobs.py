@@ -56,7 +56,7 @@ def provision(flow: Flow, n: int) -> int:
 def test_new_flow_features_work_while_workers_of_the_previous_release_are_running(
     deployment: MixedDeployment, tmp_path: Path
 ) -> None:
-    old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = sources_of("2ea93a75")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(FLOWS)
 

@@ -35,7 +35,7 @@ def test_operator_actions_on_a_flow_are_safe_while_an_old_worker_is_running(
     deployment: MixedDeployment, tmp_path: Path
 ):
     """The old worker honours a skipped wait, and leaves a flow retried from a step to new workers."""
-    old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = sources_of("2ea93a75")
     new = Path(__file__).parents[2] / "src"
     (tmp_path / "shop.py").write_text(FLOWS)
     assert deployment.start(new, "migrate", "-m", "relet", "migrate").wait(60) == 0

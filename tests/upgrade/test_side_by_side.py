@@ -27,10 +27,9 @@ TURNOVER_S = 1.0
 
 
 @pytest.fixture(scope="module", params=[version for version in RELEASES if version < newest("sqlite")])
-def before(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def before(request: pytest.FixtureRequest) -> Path:
     """The path of an earlier release's source."""
-    found = sources_of(RELEASES[request.param], tmp_path_factory.mktemp("before"))
-    return found or pytest.skip("this clone has no history down to that release: git fetch --unshallow")
+    return sources_of(RELEASES[request.param])
 
 
 class MixedDeployment:
@@ -113,6 +112,8 @@ def test_no_job_is_lost_or_run_twice_during_an_upgrade_under_load(deployment: Mi
     with closing(open_store(deployment.url)) as store:
         until(lambda: not any(queue.ready or queue.running for queue in store.insights.queues()))
         rows = [store.insights.job(one.bytes) for one in ids]
+        repeated = [store.insights.attempts(one.bytes) for one, row in zip(ids, rows, strict=True) if row.epoch != 1]
+    assert repeated == []
     assert {(row and row.state, row and row.attempt, row and row.epoch) for row in rows} == {(State.SUCCEEDED, 0, 1)}
     assert sorted(deployment.sold.read_text().splitlines()) == sorted(f"{one} 1" for one in ids)
     assert new.poll() is None
