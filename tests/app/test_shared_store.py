@@ -21,6 +21,7 @@ from relet.store.connections import group_commit as shared_module
 from relet.store.open import open_store
 from relet.store.port.store import Enqueued, Store
 from relet.store.shared import SharedStore
+from tests.support.sqlite import put_database
 
 IDS = Ids()
 
@@ -62,6 +63,7 @@ class FaultyStore:
 
 @pytest.fixture
 def faulty(tmp_path: Path) -> FaultyStore:
+    put_database(tmp_path / "jobs.db")
     return FaultyStore(open_store(f"sqlite:///{tmp_path}/jobs.db"))
 
 

@@ -7,6 +7,7 @@ different ones. To replay a failed seed with its log:
 """
 
 import os
+from functools import cache
 
 import pytest
 
@@ -25,12 +26,15 @@ AGAIN = "play it again, with its log: RELET_TEST_SEED={seed} python -m pytest te
 FIRST = 10_000 if SCALE > 1 else 0
 """The first seed. A scaled-up run uses different seeds than the default run."""
 
+simulate_once = cache(simulate)
+"""Simulate a seed without planted bugs. Several tests examine the same seeds."""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):
     start = FIRST + chunk * CHUNK
-    results = [simulate(seed) for seed in range(start, start + CHUNK)]
+    results = [simulate_once(seed) for seed in range(start, start + CHUNK)]
 
     broken = [f"{result.violation}\n{AGAIN.format(seed=result.seed)}" for result in results if result.violation]
     assert not broken, "\n".join(broken)
@@ -38,7 +42,7 @@ def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):
 
 @pytest.mark.slow
 def test_simulation_passes_when_workers_save_job_results_in_delayed_batches(monkeypatch: pytest.MonkeyPatch):
-    usual_log = simulate(1).log
+    usual_log = simulate_once(1).log
     # Simulated workers get no notifications, so their outcomes would otherwise never linger.
     monkeypatch.setattr(SettleTimer, "expects_job", True)
     monkeypatch.setattr("relet.work.claiming.settle_timer._has_no_dependants", lambda _settle: True)
@@ -71,7 +75,7 @@ def test_simulation_checks_rate_limits_correctly_when_the_clock_jumps_back(set_b
 
 @pytest.mark.slow
 def test_simulation_with_the_same_seed_produces_the_same_log():
-    first, second = simulate(3), simulate(3)
+    first, second = simulate_once(3), simulate(3)
 
     assert first.log == second.log
     assert len(first.log) > 50
@@ -79,14 +83,14 @@ def test_simulation_with_the_same_seed_produces_the_same_log():
 
 @pytest.mark.slow
 def test_simulated_scenarios_include_queue_limits():
-    logs = [simulate(seed).log for seed in range(0, 60, 3)]
+    logs = [simulate_once(seed).log for seed in range(0, 60, 3)]
 
     assert sum(any("is held to" in line for line in log) for log in logs) == len(logs)
 
 
 @pytest.mark.slow
 def test_simulated_scenarios_exercise_circuit_breakers():
-    logs = ["\n".join(simulate(seed).log) for seed in range(29, 54, 5)]
+    logs = ["\n".join(simulate_once(seed).log) for seed in range(29, 54, 5)]
 
     assert sum("as a probe" in log for log in logs) > 1
     assert all("a person does open_breaker" in log for log in logs)
@@ -95,14 +99,14 @@ def test_simulated_scenarios_exercise_circuit_breakers():
 
 @pytest.mark.slow
 def test_simulated_scenarios_include_a_standby_worker_taking_over():
-    logs = ["\n".join(simulate(seed).log) for seed in range(5, 40, 7)]
+    logs = ["\n".join(simulate_once(seed).log) for seed in range(5, 40, 7)]
 
     assert sum(log.count("takes the seat") > 1 for log in logs) > 2
 
 
 @pytest.mark.slow
 def test_simulated_scenarios_include_the_rejection_of_late_results():
-    assert any(simulate(seed).refused for seed in range(10, 40))
+    assert any(simulate_once(seed).refused for seed in range(10, 40))
 
 
 # ── the checker detects deliberate bugs ───────────────────────────────────────────────────────────────────────────

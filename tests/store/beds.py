@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from hashlib import sha1
 from itertools import count
 from pathlib import Path
@@ -9,22 +10,18 @@ from typing import Any
 from uuid import UUID, uuid4
 
 import psycopg
-from psycopg.pq import TransactionStatus
 
 from relet.clock import ManualClock
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import apply_session_settings
 from relet.store.postgres.db_connection import PostgresDbConnection
-from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.wire import Prepared
+from tests.support.kept_connections import KeptConnections
 from tests.support.postgres import Databases
 from tests.support.sqlite import BEGINNING, put_database
 
 Row = tuple[Any, ...]
-SPARE = 3
-"""The number of PostgreSQL connections that are reused between tests."""
 VACUUM_INTERVAL = 20
 _GROWN = """select oid::regclass::text from pg_class
 where relnamespace = 'relet'::regnamespace and relkind = 'r' and pg_relation_size(oid) > 16384"""
@@ -169,25 +166,24 @@ class PostgresBed(Bed):
         super().__init__(databases.url(self.name))
         self.raw = psycopg.connect(self.url, autocommit=True)
         self._reader = PostgresDbConnection(Address.parse(self.url))
-        self._spare: list[PostgresDbConnection] = []
+        self._kept = KeptConnections()
+        self._reuse = ExitStack()
         self._emptied = count(1)
 
     def _open(self) -> Store:
-        return PostgresStore(self._spare.pop()) if self._spare else open_store(self.url)
+        return open_store(self.url)
 
     def close(self) -> None:
-        """Close the stores, but keep unmodified connections for the next test.
-
-        Connecting and planning statements take longer than most tests do.
-        """
-        for store in self._stores:
-            if isinstance(store, PostgresStore) and len(self._spare) < SPARE and _reset(store.db):
-                self._spare.append(store.db)
-                store._db = PostgresDbConnection(store.db.address)
         super().close()
+        self._reuse.close()
 
     def empty(self) -> None:
-        """Reset the database to its initial state. Rows are deleted because truncating small tables is much slower."""
+        """Reset the database for the next test. Until `close`, Relet reuses the connections of earlier tests.
+
+        Rows are deleted because truncating small tables is much slower.
+        """
+        self._reuse.close()
+        self._reuse.enter_context(self._kept.serving(self.url))
         tables = (
             *self.tables,
             "uncounted",
@@ -225,8 +221,8 @@ class PostgresBed(Bed):
     def drop(self) -> None:
         """Close all connections and drop the database."""
         self.close()
-        for db in (self._reader, *self._spare):
-            db.close()
+        self._kept.close()
+        self._reader.close()
         self.raw.close()
         self._databases.drop_database(self.name)
 
@@ -258,18 +254,11 @@ class PostgresBed(Bed):
         tables = ("test_clock", *self.tables)
         # Use a function so that the server plans each statement only once. Most tables are empty.
         empty = [f"if exists (select 1 from relet.{t}) then delete from relet.{t}; end if;" for t in tables]
-        clock, *fill = [self._restore_statement(table) for table in ("test_clock", *self._filled)]
+        clock, *fill = [f"insert into relet.{t} select * from relet.saved_{t};" for t in ("test_clock", *self._filled)]
         body = "\n".join([*empty, clock, "perform relet.ensure_partitions();", *fill])
         self.rows(
             f"create or replace function relet.restore_saved() returns void language plpgsql as $$ begin {body} end $$"
         )
-
-    def _restore_statement(self, table: str) -> str:
-        [(columns,)] = self.rows(
-            f"select string_agg(quote_ident(attname), ', ') from pg_attribute where attrelid = 'relet.{table}'::regclass "
-            "and attnum > 0 and not attisdropped and attgenerated = ''"
-        )
-        return f"insert into relet.{table} ({columns}) select {columns} from relet.saved_{table};"
 
     def literal(self, some_id: bytes) -> str:
         return f"'{some_id.hex()}'::uuid"
@@ -283,21 +272,6 @@ class PostgresBed(Bed):
 
     def jump(self, us: int) -> None:
         self.rows(f"update relet.test_clock set wall = wall + {us}")
-
-
-def _reset(db: PostgresDbConnection) -> bool:
-    """Reset the connection's session state on the server. Return False if the test changed too much to reuse it."""
-    new, wire = vars(PostgresDbConnection(db.address)), db.connected
-    if wire is None or wire.is_read_only or vars(db).keys() != new.keys() or db._listening or db.in_long_transaction:
-        return False
-    if wire.connection.info.transaction_status != TransactionStatus.IDLE:
-        return False
-    try:
-        wire.command(b"reset all; discard temp; discard sequences; select pg_advisory_unlock_all()")
-        apply_session_settings(wire.connection)
-    except psycopg.Error:
-        return False
-    return True
 
 
 def _build(url: str) -> None:

@@ -17,6 +17,7 @@ from relet.errors import DefinitionError, NotFound, StoreUnavailable, UsageError
 from relet.rules.limits.breaker import BreakerState
 from relet.rules.limits.limits import rule_of
 from relet.testing import relet_test
+from tests.support.sqlite import put_database
 
 RULE = Breaker(failures=2, cool="10s", ignore=(KeyError,))
 
@@ -30,6 +31,7 @@ def clock() -> ManualClock:
 def app(tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
     # A caller that stops waiting for the background thread gets no trial call, and does not see the latest state.
     monkeypatch.setattr("relet.app.admin.breaker_calls.WRITER_TIMEOUT_S", 100)
+    put_database(tmp_path / "jobs.db")
     made = App(f"sqlite:///{tmp_path}/jobs.db", clock=clock)
     yield made
     made.breakers.flush()

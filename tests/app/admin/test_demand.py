@@ -11,10 +11,12 @@ from relet.clock import MS, SECOND, ManualClock
 from relet.operations.demand import WITHIN_US, DemandSnapshot, Load
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
+from tests.support.sqlite import put_database
 
 
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[App]:
+    put_database(tmp_path / "jobs.db")
     app = App(f"sqlite:///{tmp_path}/jobs.db", clock=ManualClock())
 
     @app.task(queue="mail")

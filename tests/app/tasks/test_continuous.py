@@ -17,6 +17,7 @@ from relet.app.tasks.routine_options import RoutineOptions
 from relet.clock import MINUTE, SystemClock
 from relet.errors import DefinitionError, Refused, UsageError
 from relet.testing import relet_test
+from tests.support.sqlite import put_database
 from tests.support.waiting import until
 
 
@@ -28,6 +29,7 @@ def app(shared_url: str) -> Iterator[App]:
 
 @pytest.fixture
 def lite(tmp_path: Path) -> Iterator[App]:
+    put_database(tmp_path / "jobs.db")
     with App(f"sqlite:///{tmp_path}/jobs.db") as made:
         yield made
 
