@@ -55,6 +55,6 @@ def test_job_that_was_enqueued_by_name_passes_its_limit_before_a_remote_worker_g
         put(site.store, *news(5, task="convert", queue="images", args='{"path":"a"}'))
         session = site.open("convert")
         assert site.take(session) == []
-        site.store.promote(10)
+        site.promote()
 
         assert [job["attempt"] for job in site.take(session)] == [1, 1]

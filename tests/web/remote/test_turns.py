@@ -69,6 +69,11 @@ class Site:
     def advance(self, seconds: int) -> None:
         self.bed.advance(seconds * SECOND)
 
+    def promote(self) -> None:
+        """Promote the due jobs. A server's maintenance thread may have locked some, so wait for its commit too."""
+        self.store.promote(100)
+        until(lambda: not self.bed.rows(f"select 1 from relet.scheduled where run_at <= {self.store.now()}"))
+
 
 def of(job: Any, **more: Any) -> dict[str, Any]:
     return {"job": job["job"], "claim": job["claim"], **more}

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.parametrize("engine", ["file", pytest.param("postgres",
 
 def pass_time(site: Site, seconds: int) -> None:
     site.advance(seconds)
-    site.store.promote(100)
+    site.promote()
 
 
 def test_job_with_an_unknown_argument_waits_for_a_newer_worker_without_using_an_attempt(site: Site):
