@@ -159,6 +159,8 @@ class PostgresBed(Bed):
     """
 
     tables = (*Bed.tables, "retired")
+    _last_emptied: "PostgresBed | None" = None
+    """Only this bed keeps idle connections. A process has many beds, which together would fill the server."""
 
     def __init__(self, databases: Databases) -> None:
         self._databases = databases
@@ -182,6 +184,9 @@ class PostgresBed(Bed):
 
         Rows are deleted because truncating small tables is much slower.
         """
+        if (previous := PostgresBed._last_emptied) and previous is not self:
+            previous._close_idle_connections()
+        PostgresBed._last_emptied = self
         self._reuse.close()
         self._reuse.enter_context(self._kept.serving(self.url))
         tables = (
@@ -221,10 +226,14 @@ class PostgresBed(Bed):
     def drop(self) -> None:
         """Close all connections and drop the database."""
         self.close()
-        self._kept.close()
-        self._reader.close()
+        self._close_idle_connections()
         self.raw.close()
         self._databases.drop_database(self.name)
+
+    def _close_idle_connections(self) -> None:
+        self._kept.close()
+        self._reader.close()
+        self._reader = PostgresDbConnection(self._reader.address)  # It connects at its first use.
 
     def rows(self, sql: str) -> list[Row]:
         return fetch(self.raw.execute(sql.encode()))
