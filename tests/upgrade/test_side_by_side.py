@@ -112,8 +112,8 @@ def test_no_job_is_lost_or_run_twice_during_an_upgrade_under_load(deployment: Mi
     with closing(open_store(deployment.url)) as store:
         until(lambda: not any(queue.ready or queue.running for queue in store.insights.queues()))
         rows = [store.insights.job(one.bytes) for one in ids]
-        repeated = [store.insights.attempts(one.bytes) for one, row in zip(ids, rows, strict=True) if row.epoch != 1]
-    assert repeated == []
+        repeated = [store.insights.attempts(row.id) for row in rows if row and row.epoch != 1]
+    assert repeated == [], "The errors of these attempts say why jobs were claimed again."
     assert {(row and row.state, row and row.attempt, row and row.epoch) for row in rows} == {(State.SUCCEEDED, 0, 1)}
     assert sorted(deployment.sold.read_text().splitlines()) == sorted(f"{one} 1" for one in ids)
     assert new.poll() is None
