@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from relet.clock import MS, SECOND
+from relet.clock import HOUR, MS, SECOND
 from relet.job.chunk import ChunkSpec, chunk_key
 from relet.job.job import Flag, options_of
 from relet.store.port.values import LimitedQueue, TurnResult
@@ -50,7 +50,7 @@ class Backlog:
                     self.consumer.finish(SESSION, [released(int.from_bytes(job)) for job, _ in keys], self.now)
                 case Turn() as turn:
                     found = self._take(self.ready, turn.request.limit) if turn.request else ()
-                    reply = replace(answer(turn, *found), limited=self.limited, now=self.now)
+                    reply = replace(answer(turn, *found), limited=self.limited if turn.request else (), now=self.now)
                     self.consumer.handle_turn_result(turn, reply, self.now, 100)
                 case FillChunk() as fill:
                     self._fill(fill)
@@ -133,6 +133,7 @@ def test_tenants_that_take_turns_still_get_full_chunks():
     assert Backlog(items(2_000, tenants=5), slots=10).run() == [100] * 10
 
 
+@pytest.mark.slow
 def test_worker_holds_one_full_chunk_for_each_slot_however_many_tenants_take_turns():
     backlog = Backlog(items(5_000, tenants=50), slots=10)
 
@@ -178,6 +179,39 @@ def test_chunk_waits_only_if_its_queues_limit_lets_it_grow_in_time(next_at, star
     backlog.limited = (LimitedQueue("default", True, 0, next_at),)
 
     assert backlog.run() == started
+
+
+def behind_a_full_limit(backlog, admitted):
+    """Let the queue's concurrency limit admit only these items, and return the sizes of all started chunks."""
+    backlog.ready += admitted
+    backlog.limited = (LimitedQueue("default", True, 0),)
+    return backlog.run(10 * SECOND)
+
+
+def test_chunk_waits_for_the_rest_of_a_limit_that_a_half_ended_chunk_holds():
+    jobs = items(200)
+    backlog = Backlog(jobs[:100], slots=200, wait_us=HOUR)
+    assert backlog.run() == [100]
+
+    backlog.finish(backlog.started[0][:40])
+    assert behind_a_full_limit(backlog, jobs[100:140]) == [100]
+    backlog.finish(backlog.started[0][40:])
+    assert behind_a_full_limit(backlog, jobs[140:]) == [100, 100]
+
+
+def test_small_chunk_starts_if_another_worker_takes_the_rest_of_the_limit():
+    jobs = items(140)
+    backlog = Backlog(jobs[:100], slots=200, wait_us=HOUR)
+    backlog.run()
+    backlog.finish(backlog.started[0][:40])
+    behind_a_full_limit(backlog, jobs[100:])
+
+    backlog.finish(backlog.started[0][40:])
+    assert behind_a_full_limit(backlog, []) == [100, 40]
+
+
+def test_small_chunk_uses_what_a_full_chunk_leaves_of_a_limit():
+    assert behind_a_full_limit(Backlog([], slots=200, wait_us=HOUR), items(150)) == [100, 50]
 
 
 def counted(jobs):

@@ -125,6 +125,7 @@ def test_item_that_is_cancelled_while_its_chunk_fills_is_not_passed(app):
     assert doubler.calls == [[2, 3, 4]]
 
 
+@pytest.mark.slow
 @both_kinds
 def test_shutdown_returns_waiting_and_interrupted_items_which_then_share_chunks_again(app, is_async):
     doubler = Doubler(app, is_async)
@@ -149,7 +150,7 @@ def test_limit_counts_items_and_ends_the_wait_of_a_chunk_that_cannot_grow(app, l
     with app.worker():
         assert final_states(jobs) == ["succeeded"] * 6
 
-    assert max(map(len, doubler.calls)) == 2
+    assert list(map(len, doubler.calls)) == [2, 2, 2]
 
 
 @pytest.mark.parametrize("limit", ["queue", "keyed"])
@@ -161,6 +162,7 @@ def test_used_up_rate_ends_the_wait_of_a_chunk(app, limit):
         assert final_states(jobs[:2]) == ["succeeded"] * 2
 
 
+@pytest.mark.slow
 def test_two_workers_share_a_limit_on_running_calls(app):
     app.queue("default", concurrency=2, counts="calls")
     lock = Lock()
@@ -211,6 +213,7 @@ def test_items_that_trickle_in_share_one_counted_call(app):
     assert list(map(len, doubler.calls)) == [5, 5]
 
 
+@pytest.mark.slow
 def test_waiting_items_return_to_a_paused_queue_and_run_after_it_resumes(app):
     doubler = Doubler(app, False)
     jobs = doubler.enqueue(1, 2)

@@ -167,6 +167,8 @@ class Chunks:
                 if not chunk.items:
                     self._started.discard(chunk)
                     self._stop_waiting(chunk)
+                    if chunk.gates and (following := self._joinable.get(chunk.place)) in self._gathering:
+                        self._to_fill[following] = None  # Only a fill learns whether its `Limit` is still full.
 
     def _stop_waiting(self, chunk: _Chunk) -> None:
         for chunks in (self._gathering, self._due, self._to_fill, self._reserving):
@@ -288,8 +290,17 @@ class Chunks:
                     self._end_wait_if_blocked(chunk, opens_at)
 
     def _end_wait_if_blocked(self, chunk: _Chunk, until: int) -> None:
-        if until >= chunk.due_at:
+        """End a chunk's wait if a limit admits no item in time. `until` is FAR_FUTURE for a limit on concurrency."""
+        if until >= chunk.due_at and not (until >= FAR_FUTURE and self._has_running_fragment(chunk.place)):
             self._make_due(chunk)
+
+    def _has_running_fragment(self, place: _Place) -> bool:
+        """Return whether a started chunk is not full, for example because half of its items have ended.
+
+        The next chunk waits for that share of the limit. Otherwise each fragment would make room for another of its own
+        size, and chunks would never be full again.
+        """
+        return any(chunk.room and chunk.place == place for chunk in self._started)
 
     def record_fill(self, fill: FillChunk, result: FillResult, now: int, took_us: int) -> None:
         """Decide whether a chunk searches for more items. Call this after adding the items that the fill has claimed."""
