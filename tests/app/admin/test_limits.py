@@ -60,19 +60,13 @@ def test_per_customer_concurrency_limit_is_shared_by_all_tasks_that_use_it(app: 
 
     jobs = [task.enqueue(n % 2 + 1) for n in range(20) for task in (charge, refund)]
     assert app.why(jobs[-1].id)[0].startswith("It waits for limit stripe with key 2")
+    assert app.limits["stripe"].status().keys == 2  # A worker deletes idle keys, so they are counted first.
     with app.worker(poll="50ms", slots=16, lock_dir=str(tmp_path / "locks")):
         for job in jobs:
             job.result("45s")
     assert {key: (seen.most, seen.seen) for key, seen in inside.items()} == {1: (2, 20), 2: (2, 20)}
     (info,) = app.limits.list()
-    assert (info.name, info.rule, info.keys, info.passed, info.waiting, info.origin) == (
-        "stripe",
-        "2 at once",
-        2,
-        0,
-        0,
-        "code",
-    )
+    assert (info.name, info.rule, info.passed, info.waiting, info.origin) == ("stripe", "2 at once", 0, 0, "code")
 
 
 def test_limit_can_be_paused_changed_and_removed_while_workers_run(app: App, tmp_path: Path) -> None:

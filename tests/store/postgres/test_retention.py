@@ -2,11 +2,12 @@
 
 import random
 from collections.abc import Callable
+from datetime import datetime
 
 import psycopg
 import pytest
 
-from relet.clock import DAY, Ids, ManualClock
+from relet.clock import DAY, SECOND, Ids, ManualClock
 from relet.errors import Contended
 from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.outcome import Ended
@@ -26,7 +27,9 @@ class Calendar:
     def __init__(self, raw: Raw, store: PostgresStore) -> None:
         self._raw = raw
         self.store = store
-        self.clock = ManualClock(store.now() // DAY * DAY + DAY // 2)
+        # The template database got its partitions when the tests began, which may have been before midnight.
+        template_day = self.partitions()[1]
+        self.clock = ManualClock(int(datetime.fromisoformat(f"{template_day}T12:00Z").timestamp()) * SECOND)
         self._ids = Ids(self.clock, random.Random(1))
         raw.execute("create table relet.today (at bigint)")
         raw.execute("insert into relet.today values (%s)", (self.clock.now(),))
@@ -90,6 +93,7 @@ def test_partitions_and_logs_of_a_day_are_dropped_once_its_retention_period_has_
     assert worker.settle(decide(claims[0], Ended.SUCCESS)) == (SettleAnswer.EXPIRED,)
 
 
+@pytest.mark.slow
 def test_pruning_has_more_to_do_until_the_log_lines_of_a_dropped_day_are_gone(
     calendar: Calendar, monkeypatch: pytest.MonkeyPatch
 ):
@@ -106,6 +110,7 @@ def test_pruning_has_more_to_do_until_the_log_lines_of_a_dropped_day_are_gone(
     assert calendar.rows("log_line") == 0
 
 
+@pytest.mark.slow
 def test_partitions_exist_for_upcoming_days(calendar: Calendar):
     calendar.advance(5 * DAY)
 
