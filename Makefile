@@ -8,7 +8,8 @@
 #   make celery   a Celery chord, a worker killed in the middle, and a proof (about 10 s)   ARGS="--url postgresql://…"
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
-#   make test     the quick tests: every feature on SQLite, the store also on PostgreSQL   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
+#   make test     the quick tests: each feature once   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
+#   make test-release  the tests that .ci/run leaves out: other engines, seeds and versions   PARTS="repeats system newest lowest"
 #   make test-full     every test that needs only Python packages
 #   make test-system   the tests that need outside programs: browsers, etcd, Patroni, compilers
 #   make check    lint, format, types, layers, size limits
@@ -36,7 +37,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system check bench bench-peers bench-everyday bench-ratios bench-page soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system test-release check bench bench-peers bench-everyday bench-ratios bench-page soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -82,6 +83,9 @@ test-full: $(COMPLETE)
 
 test-system: $(COMPLETE)
 	$(PYTEST) -m system $(ARGS)
+
+test-release:
+	.ci/release $(PARTS)
 
 check: $(COMPLETE)
 	$(BIN)/ruff check .

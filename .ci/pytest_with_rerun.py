@@ -32,7 +32,8 @@ def main() -> int:
         all_were_collected = all("::" in test for test in failed)
         if status != pytest.ExitCode.TESTS_FAILED or not all_were_collected or not 0 < len(failed) <= MAX_RERUNS:
             return status
-        status, failed_again = run_pytest(cache, "-rsfE", "--last-failed", "-n0")
+        # The markers of a case depend on the other cases, which are not collected this time.
+        status, failed_again = run_pytest(cache, "-rsfE", "--last-failed", "-n0", "-m", "")
     sys.stdout.writelines(f"FLAKY {test}\n" for test in sorted(failed - failed_again))
     return status
 

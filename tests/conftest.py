@@ -19,12 +19,7 @@ from tests.support.postgres_session import OUTSIDE_URL, Session, session_databas
 from tests.support.programs import missing_program, require_etcd
 from tests.support.reused_database import ReusedDatabase
 from tests.support.sqlite import put_database
-from tests.support.tiers import (
-    SCALE,
-    extend_time_limit_of_system_tests,
-    mark_postgres_repeats_slow,
-    mark_unsampled_variants_slow,
-)
+from tests.support.tiers import SCALE, assign_levels
 
 # Tests start hundreds of processes. Without cached bytecode, each of them would compile the whole package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -65,9 +60,7 @@ def pytest_collection() -> Generator[None, object, object]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Complete the markers before pytest selects tests by them."""
-    mark_unsampled_variants_slow(items)
-    mark_postgres_repeats_slow(items)
-    extend_time_limit_of_system_tests(items)
+    assign_levels(items)
 
 
 def pytest_runtest_teardown() -> None:

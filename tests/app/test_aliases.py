@@ -19,6 +19,7 @@ def owners(app):
     return {"app": app, "task": app.task(double)}
 
 
+@pytest.mark.slow
 def test_every_name_that_completes_is_in_the_reference(owners):
     owners["task"].enqueue(1)  # Some attributes exist only after the first use.
     reference = "\n".join(section for sections in api().values() for section in sections)

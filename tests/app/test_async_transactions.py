@@ -81,7 +81,6 @@ def test_transaction_cancelled_during_an_enqueue_writes_nothing_and_later_enqueu
 
 
 @pytest.mark.slow
-@pytest.mark.quick_sample(2)
 @pytest.mark.parametrize("plain", [False, True])
 def test_concurrent_async_jobs_can_await_inside_their_transactions(
     app: App, ship: Task[[int], None], plain: bool

@@ -55,6 +55,7 @@ def wait_until(condition: Callable[[], object]) -> None:
         pause(MS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["unique", pytest.param("idempotency_key", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("caller", ["coroutine", pytest.param("thread", marks=pytest.mark.slow)])
 def test_other_calls_pass_many_blocked_duplicates(
@@ -169,6 +170,7 @@ def test_only_the_enqueue_whose_time_is_up_fails_with_its_group(migrated_pg_url:
         assert [new.wait_for_commit()[0].job_id] == [job.id.bytes for job in app.jobs.list()]
 
 
+@pytest.mark.slow
 def test_time_in_the_queue_counts_only_behind_a_stalled_call(tmp_path: Path) -> None:
     with App(f"sqlite:///{tmp_path}/jobs.db") as app:
         assert submit(app, waited_us=60 * SECOND).wait_for_commit()[0].created
@@ -180,6 +182,7 @@ def test_time_in_the_queue_counts_only_behind_a_stalled_call(tmp_path: Path) -> 
         assert len(app.jobs.list()) == 2
 
 
+@pytest.mark.slow
 def test_call_timeout_ends_the_waits_for_sqlites_write_lock(tmp_path: Path, threads: ThreadPoolExecutor) -> None:
     with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as other:
         with_timeout(app)

@@ -101,6 +101,7 @@ def test_enqueue_commits_with_atomic_block(app: App, add: Task[[int], int]) -> N
     assert (work_off(app), job.result(0), orders()) == (1, 2, 1)
 
 
+@pytest.mark.slow
 def test_enqueue_rolls_back_with_atomic_block(app: App, add: Task[[int], int]) -> None:
     with transaction.atomic():
         add.enqueue(1)
@@ -109,6 +110,7 @@ def test_enqueue_rolls_back_with_atomic_block(app: App, add: Task[[int], int]) -
     assert (app.jobs.list(), orders()) == ([], 0)
 
 
+@pytest.mark.slow
 def test_inner_atomic_block_rolls_back_only_its_own_jobs(app: App, add: Task[[int], int]) -> None:
     with transaction.atomic():
         app.enqueue_many([add.call(1), add.call(2)])
@@ -118,6 +120,7 @@ def test_inner_atomic_block_rolls_back_only_its_own_jobs(app: App, add: Task[[in
     assert sorted(job.args["n"] for job in app.jobs.list()) == [1, 2]
 
 
+@pytest.mark.slow
 def test_enqueue_outside_atomic_block_is_written_immediately(app: App, add: Task[[int], int]) -> None:
     assert add.enqueue(1).info().args == {"n": 1}
 
@@ -212,6 +215,7 @@ def backend() -> tuple[int, int]:
         return cursor.fetchone()[0], get_ident()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("app", ["postgres"], indirect=True)
 def test_broken_django_connection_is_replaced_before_next_job(app: App) -> None:
     default_connection.close()
@@ -240,6 +244,7 @@ def test_broken_django_connection_is_replaced_before_next_job(app: App) -> None:
     assert first[1] == second[1] == third[1], "all were in one thread"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("app", ["postgres"], indirect=True)
 def test_async_jobs_use_orm_concurrently(app: App) -> None:
     both = Barrier(2, timeout=30)
@@ -266,6 +271,7 @@ def count_open(cursor: Any, pids: set[int]) -> int:
     return cursor.fetchone()[0]
 
 
+@pytest.mark.slow
 def test_job_run_by_the_test_harness_sees_the_uncommitted_rows_of_the_test(app: App) -> None:
     @app.task(name="count")
     def count() -> int:
@@ -354,6 +360,7 @@ def test_enqueue_can_start_a_django_transaction_when_autocommit_is_off(
     assert (work_off(app), orders()) == (kept, kept)
 
 
+@pytest.mark.slow
 def test_enqueue_on_a_separate_connection_does_not_wait_for_django_to_commit(app: App, add: Task[[int], int]) -> None:
     without_autocommit()
     with closing(app.open_store()) as store, app._shared_store.through(store):
@@ -419,6 +426,7 @@ def test_jobs_enqueued_by_an_async_view_commit_or_roll_back_with_its_orm_queries
     assert (work_off(app), orders()) == (3 * kept, kept)
 
 
+@pytest.mark.slow
 def test_async_enqueue_without_transaction_is_written_immediately(app: App, add: Task[[int], int]) -> None:
     async def view() -> None:
         async with ThreadSensitiveContext():

@@ -149,6 +149,7 @@ def test_auto_refresh_of_decrypted_data_is_audited_once_per_minute(url: str):
         assert len(app.audit(act="values.decrypt")) == 2
 
 
+@pytest.mark.slow
 @both_engines
 def test_unique_key_can_use_the_hash_of_an_argument_to_keep_it_secret(url: str, tmp_path: Path):
     """The hash stays the same when the encryption key is rotated."""

@@ -87,6 +87,7 @@ def test_ordinary_enqueue_in_a_psycopg_transaction_takes_one_round_trip(
         assert traffic_by_kind(proxy, kinds) == dict.fromkeys(EVERYDAY, ONE) | {"fair share": (3, 3), "many": (3, 3)}
 
 
+@pytest.mark.slow
 def test_ordinary_enqueue_in_a_sqlalchemy_session_takes_one_round_trip(
     app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]
 ) -> None:

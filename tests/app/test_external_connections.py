@@ -72,6 +72,7 @@ def test_enqueue_interrupted_by_ctrl_c_writes_either_a_complete_job_or_nothing(t
         assert work_off(app) == 1
 
 
+@pytest.mark.slow
 def test_cancelled_async_enqueue_writes_either_a_complete_job_or_nothing(
     kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +170,7 @@ def test_enqueue_cancelled_by_anyio_does_not_leave_its_unique_key_reserved(
         assert work_off(app) == 1
 
 
+@pytest.mark.slow
 def test_database_error_in_single_enqueue_leaves_transaction_usable(migrated_pg_url: str) -> None:
     with app_with_task(migrated_pg_url) as (app, ship), psycopg.connect(migrated_pg_url) as db:
         db.execute("alter table relet.ready add constraint refuse check (queue <> 'refused')")
@@ -182,6 +184,7 @@ def test_database_error_in_single_enqueue_leaves_transaction_usable(migrated_pg_
         assert work_off(app) == 1
 
 
+@pytest.mark.slow
 def test_cancelled_single_enqueue_leaves_transaction_usable(kept_pg_url: str) -> None:
     async def main() -> None:
         db = await asyncpg.connect(kept_pg_url)

@@ -42,6 +42,7 @@ def test_call_keeps_the_arguments_that_it_was_given():
     assert seen == [[1], [1], [1]]
 
 
+@pytest.mark.slow
 def test_unique_task_enqueues_its_next_page_but_not_itself(app: App):
     created: list[tuple[int, bool]] = []
 

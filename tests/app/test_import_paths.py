@@ -39,6 +39,7 @@ def test_unknown_package_attribute_raises_attribute_error(package: str) -> None:
         _ = import_module(f"relet.{package}").nothing
 
 
+@pytest.mark.slow
 def test_importing_a_submodule_does_not_load_the_whole_app_package() -> None:
     program = "import relet.app.tasks.limit, sys; print('relet.app.app' in sys.modules, 'relet.store.port.store' in sys.modules)"
     ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)

@@ -209,6 +209,7 @@ def planning_flow(cls: Any, *, is_async: bool) -> Callable[..., Any]:
     return concurrent if is_async else blocking
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize("newer_worker_comes", [True, False])
 def test_flow_waits_for_a_newer_worker_if_a_saved_step_result_has_a_forbidden_field(

@@ -84,6 +84,7 @@ def test_connection_to_the_same_database_through_another_url_is_accepted(
     assert statements.count(IDENTITY_SQL.encode()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine_name", ["sqlite", "postgres"])
 def test_enqueue_picks_the_right_engine_from_a_multi_database_sqlalchemy_session(
     engine_name: str, request: pytest.FixtureRequest, tmp_path: Path

@@ -198,7 +198,7 @@ def test_job_enqueued_in_the_callers_transaction_runs_after_the_commit(
     assert (work_off(app), job.result(0), orders(url)) == (1, 2, 1)
 
 
-@pytest.mark.quick_sample(3)
+@pytest.mark.slow
 @pytest.mark.parametrize("transact", [*BLOCKING, *ASYNC])
 def test_rolled_back_job_does_not_exist(app: App, add: Task[[int], int], url: str, transact: Callable) -> None:
     job = enqueue_through(transact, url, add, False)
@@ -217,6 +217,7 @@ def test_uncommitted_job_is_invisible_to_other_connections(app: App, add: Task[[
     assert job.info().args == {"n": 1}
 
 
+@pytest.mark.slow
 def test_rejected_enqueue_writes_nothing_and_keeps_transaction_usable(
     app: App, add: Task[[int], int], url: str
 ) -> None:

@@ -175,6 +175,7 @@ def test_new_job_can_reuse_the_unique_key_of_an_expired_job(
     assert (old.state, found[-1].state) == (State.CANCELLED, State.READY)
 
 
+@pytest.mark.slow
 def test_duplicate_unique_key_error_says_that_the_existing_job_is_already_running(own: App) -> None:
     task = own.task(name="t", unique="t")(lambda: None)
     parent = own.task(name="p")(lambda: None).enqueue()

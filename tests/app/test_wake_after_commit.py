@@ -95,6 +95,7 @@ def in_async_session(shop: Shop, jobs: int) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [1, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("enqueue", [Shop.enqueue, in_app_transaction, in_django, in_session, in_async_session])
 def test_workers_are_notified_after_the_commit_when_several_producers_are_active(
@@ -134,6 +135,7 @@ def test_single_producer_enqueues_and_wakes_a_worker_in_one_round_trip(shop: Sho
     assert shop.sleeper.is_woken()
 
 
+@pytest.mark.slow
 def test_worker_is_woken_even_when_the_callers_transaction_has_no_commit_hook(shop: Shop) -> None:
     engine = create_engine(driver_url(shop.url, "psycopg"), poolclass=NullPool)
     with shop.other_producer():
@@ -151,6 +153,7 @@ def test_worker_is_woken_even_when_the_callers_transaction_has_no_commit_hook(sh
         assert shop.sleeper.is_woken()
 
 
+@pytest.mark.slow
 def test_enqueue_takes_an_extra_round_trip_only_while_other_producers_are_active(shop: Shop) -> None:
     with psycopg.connect(shop.url, autocommit=True) as admin:
         ((start,),) = admin.execute("select relet.now_us()")

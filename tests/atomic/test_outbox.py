@@ -28,6 +28,7 @@ def later(shop, us):
     return ManualClock(shop.app.clock.now() + us)
 
 
+@pytest.mark.smoke
 def test_job_exists_only_if_the_transaction_commits(shop):
     shop.request(lambda: shop.enqueue(shop.ship, 1), commits=False)
     job = shop.request(lambda: shop.enqueue(shop.ship, 2))
@@ -83,6 +84,7 @@ def test_repeated_id_or_idempotency_key_creates_one_job(one_shop):
     assert (sorted(numbers(one_shop)), one_shop.count("jobs_outbox"), one_shop.app.dead.list()) == ([1, 2], 0, [])
 
 
+@pytest.mark.smoke
 def test_relay_and_open_enqueues_do_not_wait_for_each_other(shop):
     if shop.url.startswith("sqlite"):
         pytest.skip("SQLite has one writer")

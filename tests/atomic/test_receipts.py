@@ -28,6 +28,7 @@ def paying(shop, **options):
     return pay, calls
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("fault", ["before_commit", "zombie"])
 def test_repeated_run_returns_the_saved_result_without_calling_the_task(shop, t, fault):
     pay, calls = paying(shop)
@@ -286,6 +287,7 @@ def test_routine_commits_once_for_each_run(one_shop):
     assert one_shop.entries() == ["tidied", "tidied"]
 
 
+@pytest.mark.smoke
 @pytest.mark.slow
 def test_second_run_is_postponed_while_the_first_holds_the_receipt(shop):
     if shop.url.startswith("sqlite"):

@@ -120,6 +120,7 @@ def test_monthly_check_warns_about_missing_or_old_backup(cli: Cli, shop: SampleS
     assert levels(check_backups(doctor_input(shop, 31 * DAY))) == {"copies": "warning"}
 
 
+@pytest.mark.slow
 def test_weekly_check_warns_about_rising_costs(tmp_path: Path) -> None:
     clock = ManualClock()
     with closing(open_store(f"sqlite:///{tmp_path}/costs.db", clock)) as store:

@@ -137,6 +137,7 @@ def test_purging_more_than_1000_jobs_must_be_confirmed_by_typing_the_word_purge(
     assert shop.store.insights.queue("live").ready == 0
 
 
+@pytest.mark.slow
 def test_command_on_a_single_job_id_runs_without_asking_for_confirmation(
     typed: RunWithAnswer, shop: SampleStore
 ) -> None:

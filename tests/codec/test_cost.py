@@ -62,6 +62,7 @@ def order_of(count: int, order: Any = Order, line: Any = Line) -> Any:
     return order(due=MORNING, lines=[line(id=UUID(int=n), price=Decimal("1.10")) for n in range(count)])
 
 
+@pytest.mark.slow
 def test_model_is_validated_once_by_the_enqueue_and_once_by_the_worker(tmp_path: Path) -> None:
     with App(f"sqlite:///{tmp_path}/jobs.db") as app:
 

@@ -82,6 +82,7 @@ def test_bulk_retry_does_not_create_a_deadlock_between_two_flows(stage: Stage):
         assert sum(job.is_dead for job in play.model.known_jobs()) == 1
 
 
+@pytest.mark.slow
 def test_flow_retry_is_refused_if_it_would_deadlock_with_its_child_job(stage: Stage):
     with stage.players() as (play,):
         grandchild = call("grandchild", order="line1")
@@ -140,6 +141,7 @@ def test_duplicate_that_moves_a_job_to_another_queue_leaves_no_job_stuck(stage: 
         assert play.model.unfinished() == []
 
 
+@pytest.mark.slow
 def test_job_of_a_paused_customer_runs_once_it_is_moved_to_another_customer(stage: Stage):
     """Both calls use the same unique key, so the second updates the existing job."""
     with stage.players() as (play,):
@@ -165,6 +167,7 @@ def test_undoing_a_bulk_cancel_merges_jobs_that_share_a_unique_key(stage: Stage)
         assert [job.info.tags for job in play.model.unfinished()] == [{"colour": "red"}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_child", [False, True])
 def test_cancelling_a_job_does_not_hide_a_deadlock(stage: Stage, has_child: bool):
     """The first job is a flow whose child would have to run after the third job, so the child must be refused."""

@@ -50,6 +50,7 @@ def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stag
         postgres_stage.run(seed)
 
 
+@pytest.mark.repeats("first")
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(100, 100 + 20 * SCALE, 10))
 def test_invariants_hold_for_a_larger_sample_of_random_operation_sequences(stage: Stage, first: int):

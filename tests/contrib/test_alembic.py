@@ -166,6 +166,7 @@ def test_alembic_ignores_tables_that_a_newer_relet_version_created(database: Sha
     assert changes(database, models("relet_notes")) == {("remove_table", "obsolete")}
 
 
+@pytest.mark.slow
 @postgres_only
 def test_alembic_ignores_relet_tables_even_if_the_database_role_may_not_read_them(database: SharedDatabase) -> None:
     database.execute("create table relet.future (id integer)", "create table obsolete (id integer)")

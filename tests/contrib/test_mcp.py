@@ -57,6 +57,7 @@ def test_mcp_viewer_gets_only_read_only_tools_and_sees_no_secrets(app: App):
     assert "Accepted fields" in unfit
 
 
+@pytest.mark.slow
 def test_calling_an_mcp_tool_that_the_role_does_not_allow_is_an_error_and_changes_nothing(app: App):
     from mcp import Client
     from mcp.shared.exceptions import MCPError

@@ -132,6 +132,7 @@ def test_failed_model_requests_are_retried_without_counting_tokens_twice(app: Ap
     assert job.logs == []
 
 
+@pytest.mark.slow
 @one_engine
 def test_retrying_a_dead_agent_job_resumes_at_the_step_that_failed(app: App, t: Harness):
     seen = Counter[str]()

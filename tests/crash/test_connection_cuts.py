@@ -22,7 +22,6 @@ def test_database_operation_is_atomic_and_safe_to_retry_wherever_the_connection_
     _cut_everywhere(proxied, ACTS[name], warm=False)
 
 
-@pytest.mark.quick_sample(2)
 @pytest.mark.parametrize("name", ["enqueue_one", "claim", "settle_success", "settle_and_claim"])
 def test_store_call_is_safe_to_retry_after_a_disconnect_when_using_prepared_statements(
     proxied: ProxiedStore, name: str

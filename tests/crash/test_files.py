@@ -186,6 +186,7 @@ def test_enqueue_and_worker_wait_while_another_connection_holds_the_sqlite_write
     assert (row.state, row.epoch, row.attempt) == (State.SUCCEEDED, 1, 0)
 
 
+@pytest.mark.slow
 def test_worker_and_producer_use_the_new_database_file_after_it_is_deleted_and_recreated(
     sqlite_harness: Harness,
 ) -> None:
@@ -301,6 +302,7 @@ def test_worker_survives_full_disk_without_losing_jobs(small_disk: Path, tmp_pat
     harness.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", "sqlite+stdlib"])
 @pytest.mark.filterwarnings("ignore:SQLite .* can corrupt")
 def test_opening_the_database_on_a_full_disk_raises_a_store_full_error(small_disk: Path, engine: str) -> None:

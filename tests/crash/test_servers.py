@@ -375,6 +375,7 @@ def _connects(url: str) -> bool:
     return True
 
 
+@pytest.mark.smoke
 @pytest.mark.system
 def test_jobs_run_correctly_through_a_connection_pooler_in_transaction_mode(pg_harness: Harness, pooler: str) -> None:
     """Two workers with four connections each share three server connections, so each transaction may use

@@ -85,7 +85,6 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     return capsys.readouterr().out.strip()
 
 
-@pytest.mark.quick_sample(7)
 @pytest.mark.parametrize("name", COMMANDS)
 def test_command_prints_documented_json_shape(name: str, shop: str, capsys: pytest.CaptureFixture[str]) -> None:
     words = [shop if word == "ID" else word for word in COMMANDS[name].split()]

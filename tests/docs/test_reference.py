@@ -43,6 +43,7 @@ def test_reference_has_section_for_every_admin_api_of_app() -> None:
     assert len(public) > 10
 
 
+@pytest.mark.slow
 def test_api_reference_lists_a_method_with_its_types_its_defaults_and_its_async_variant() -> None:
     text = api_text()
     section = text.partition("### `job.cancel`\n")[2].partition("###")[0]

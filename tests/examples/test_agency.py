@@ -137,6 +137,7 @@ def test_rate_limit_starts_only_ten_deliveries_per_minute(t: Harness, inbox: Mai
         assert (len(records.sites_at_stage(db, "mailed")), len(records.sites_at_stage(db, "delivered"))) == (12, 10)
 
 
+@pytest.mark.slow
 def test_temporary_smtp_failures_lose_no_email(t: Harness, inbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = iter([ConnectionRefusedError()] * 3 + [refused(450)] * 4)
     send = smtplib.SMTP.send_message

@@ -195,6 +195,7 @@ class RecordingHandler(BaseHTTPRequestHandler):
     def log_message(self, *args: object) -> None: ...
 
 
+@pytest.mark.slow
 def test_renderer_reads_no_url_or_local_file(tmp_path: Path) -> None:
     (tmp_path / "secret.csv").write_text("word\nconfidential\n")
     with HTTPServer(("127.0.0.1", 0), RecordingHandler) as server:
@@ -273,6 +274,7 @@ def test_render_request_returns_202_and_serves_chart_once_drawn(t: Harness, web:
     assert web.get(location, headers={"if-none-match": '"another"'}).status_code == 200
 
 
+@pytest.mark.slow
 def test_repeated_requests_draw_chart_once(t: Harness, web: TestClient) -> None:
     first, second = (web.post("/render", json=BAR).json()["id"] for _ in range(2))
     assert first == second

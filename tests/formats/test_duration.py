@@ -53,6 +53,7 @@ def test_invalid_duration_is_refused_with_an_error_that_names_the_option(written
     assert len(str(refusal.value)) < 300
 
 
+@pytest.mark.slow
 @given(st.timedeltas(timedelta(0), timedelta(microseconds=MAX_US)))
 def test_timedelta_is_converted_to_microseconds_without_rounding(span: timedelta) -> None:
     assert timedelta(microseconds=to_us(span, name="x")) == span

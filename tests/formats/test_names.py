@@ -112,6 +112,7 @@ def test_valid_name_is_safe_to_store_and_print(name: str) -> None:
     assert not any(unicodedata.category(char) in ("Cc", "Cs") for char in name)
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(codec="ascii"), min_size=1, max_size=20))
 def test_ascii_name_is_validated_by_the_same_rules_as_a_name_with_non_ascii_letters(name: str) -> None:
     def passes(text: str) -> bool:

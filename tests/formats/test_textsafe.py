@@ -49,6 +49,7 @@ def test_truncated_text_keeps_its_beginning_and_end_and_states_its_original_leng
     assert "100,008 characters" in clipped
 
 
+@pytest.mark.slow
 @given(st.text(st.characters(categories=None)))
 def test_text_formatted_as_a_single_line_has_no_line_breaks_or_control_characters(text: str) -> None:
     line = one_line(text)

@@ -56,6 +56,7 @@ def test_env_file_variables_are_unchanged_after_being_written_and_parsed_again()
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("convert", "samples"),
     [

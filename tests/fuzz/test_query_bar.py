@@ -16,6 +16,7 @@ QUERIES = (
 )
 
 
+@pytest.mark.slow
 def test_search_query_is_unchanged_after_being_formatted_and_parsed() -> None:
     for line in mutations(QUERIES, 1_000):
         query = PageQuery.parse(line)

@@ -1,5 +1,6 @@
 """Finding the poison job among the jobs that a crashed worker held."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -59,6 +60,7 @@ def test_only_the_job_involved_in_the_most_worker_crashes_is_blamed() -> None:
     assert assign_blame(held(LAST, LAST - 1, STAGGER_SUSPICIONS - 1), 5) == Judgement([b"\x01", b"\x02"], {})
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, LAST), max_size=6))
 def test_only_the_job_with_the_most_worker_crashes_is_marked_as_poison(
     suspicions: list[int],

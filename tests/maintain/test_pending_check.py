@@ -3,6 +3,8 @@
 from queue import SimpleQueue
 from random import Random
 
+import pytest
+
 from relet.maintain.pending_check import (
     BUSY_US,
     COUNT_PEERS_US,
@@ -38,6 +40,7 @@ def test_worker_checks_for_maintenance_work_less_often_when_idle_and_more_often_
     store.close()
 
 
+@pytest.mark.slow
 def test_maintenance_task_runs_once_at_startup_and_then_only_when_it_has_work_to_do(tmp_path):
     url, clock, runs = f"sqlite:///{tmp_path}/jobs.db", SystemClock(), SimpleQueue()
 

@@ -253,6 +253,7 @@ def test_queue_closed_by_operator_is_not_reopened_automatically(store: Store) ->
     assert recorder.events == []
 
 
+@pytest.mark.slow
 def test_failing_maintenance_task_is_reported_and_retried() -> None:
     import threading
 

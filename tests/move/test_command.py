@@ -163,6 +163,7 @@ def test_move_warns_about_application_tables_only_if_there_are_any(cli: Cli, sou
     assert ("1 unfinished job " in ran.err, "tables stay behind" in ran.err) == (True, False)
 
 
+@pytest.mark.slow
 def test_database_move_can_be_aborted_even_if_the_new_database_is_damaged(cli: Cli, source: str):
     move_until("copying", source, NEW)
     Path("new.db").write_text("This is not a database." * 100)

@@ -47,6 +47,7 @@ def test_repeated_move_is_refused_if_the_new_database_was_deleted_or_replaced(ne
         move(source, target)
 
 
+@pytest.mark.slow
 def test_database_move_cannot_be_rolled_back_with_the_wrong_source_database(new_store: NewStore):
     source, target, unrelated = with_jobs(new_store("sqlite")), new_store("sqlite"), new_store("sqlite")
     move_until("switched", source, target)

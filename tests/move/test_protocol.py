@@ -51,6 +51,7 @@ def target(new_store: NewStore) -> str:
     return new_store("sqlite")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
 def test_move_can_be_resumed_after_an_interruption_at_any_stage(new_store: NewStore, engine: str):
     source, target = with_jobs(new_store(engine)), new_store(engine)
@@ -98,6 +99,7 @@ def test_database_move_can_be_rolled_back_while_copying_finished_jobs(source: st
     assert dump(target) == dump(source)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", ["copying", "verified"])
 @pytest.mark.parametrize("other", [move, roll_back])
 def test_database_move_stops_if_another_move_command_takes_over(
@@ -115,6 +117,7 @@ def test_database_move_stops_if_another_move_command_takes_over(
     assert dump(target if other is move else source) == before
 
 
+@pytest.mark.slow
 def test_database_cannot_be_moved_to_two_different_targets(source: str, target: str, new_store: NewStore):
     second = new_store("sqlite")
     for stage in ("closed", "switched", "left"):
@@ -123,6 +126,7 @@ def test_database_cannot_be_moved_to_two_different_targets(source: str, target: 
             move(source, second)
 
 
+@pytest.mark.slow
 def test_databases_in_an_unfinished_move_cannot_take_part_in_another_move(
     source: str, target: str, new_store: NewStore
 ):
@@ -144,6 +148,7 @@ def test_moving_back_to_the_old_database_replaces_its_outdated_jobs(source: str,
     assert dump(source) == dump(target)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("table", "is_switched"), [("ready", False), ("finished", True)])
 def test_move_fails_if_a_copied_table_differs_from_the_original(
     source: str, target: str, table: str, is_switched: bool

@@ -89,6 +89,7 @@ def test_pending_filter_matches_ready_delayed_and_waiting_jobs(app: App):
     assert app.bulk.preview("cancel", customer="acme", pending=True).matched == len(made)
 
 
+@pytest.mark.slow
 def test_failed_since_filter_still_finds_a_failed_job_after_it_is_requeued(tmp_path: Path):
     clock = ManualClock(SystemClock().now())
     with make_shop(f"sqlite:///{tmp_path / 'jobs.db'}", clock) as app:

@@ -78,7 +78,6 @@ ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
 """For each action: the state of its jobs, a call that returns how many it changed, and its most statements."""
 
 
-@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("name", ACTIONS)
 def test_bulk_action_runs_the_same_number_of_sql_statements_for_few_and_for_many_jobs(
     app: App, statements: list[str], name: str
@@ -95,7 +94,6 @@ def test_bulk_action_runs_the_same_number_of_sql_statements_for_few_and_for_many
     assert 0 < len(recorded[1]) <= most
 
 
-@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("verb", ["cancel", "snooze", "prioritize"])
 @pytest.mark.parametrize(
     "options", [{}, {"limits": [Limit("api", concurrency=2)]}, {"fair_by": "{tenant}"}], ids=["plain", "limit", "fair"]

@@ -75,7 +75,6 @@ def three_for(app: App, verb: str) -> dict[str, Any]:
     return {"customer": "acme", "due": "1h", "priority": "high"}
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("verb", VERBS)
 def test_stalled_worker_cannot_continue_a_bulk_action_that_has_been_undone(
     app: App, verb: Any, monkeypatch: pytest.MonkeyPatch
@@ -186,6 +185,7 @@ def test_undoing_a_bulk_snooze_wakes_a_flow_whose_event_has_arrived(app: App):
     assert states(app, "acme") == ["succeeded"]
 
 
+@pytest.mark.slow
 def test_undoing_a_bulk_cancel_of_encrypted_jobs_requires_the_encryption_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):

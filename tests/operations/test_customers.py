@@ -50,6 +50,7 @@ def test_job_counts_can_be_grouped_by_customer_or_by_a_task_argument(app: App):
             app.customers.list(field)
 
 
+@pytest.mark.slow
 def test_pausing_a_customer_holds_back_their_existing_and_new_jobs_but_not_those_of_other_customers(app: App):
     charges(app, "globex", 2)
     app.customers.hold("globex", reason="a flood")
@@ -65,6 +66,7 @@ def test_pausing_a_customer_holds_back_their_existing_and_new_jobs_but_not_those
         app.customers.resume("globex")
 
 
+@pytest.mark.slow
 def test_worker_runs_only_one_job_of_a_customer_who_is_throttled_to_one_job_per_hour(app: App):
     charges(app, "globex", 3)
     app.customers.hold("globex", rate="1/h")
@@ -72,6 +74,7 @@ def test_worker_runs_only_one_job_of_a_customer_who_is_throttled_to_one_job_per_
         until(lambda: states(app, "globex") == ["succeeded", "scheduled", "scheduled"])
 
 
+@pytest.mark.slow
 def test_customer_throttle_lets_jobs_through_at_a_steady_rate_until_it_expires(tmp_path: Path):
     clock = ManualClock()
     with make_shop(f"sqlite:///{tmp_path}/jobs.db", clock) as app:

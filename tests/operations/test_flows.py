@@ -294,6 +294,7 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     assert app.flows.show(job.id) == before
 
 
+@pytest.mark.slow
 def test_doctor_reports_stuck_flows(app, cli):
     """One waits for itself, and one needs a task that no worker knows."""
     started(app)

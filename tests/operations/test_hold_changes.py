@@ -183,6 +183,7 @@ def test_cleanup_keeps_a_finished_bulk_action_for_at_least_one_day(
         assert len(app.bulk.list()) == remaining
 
 
+@pytest.mark.slow
 def test_paused_customer_does_not_block_other_customers_on_a_shared_rate_limit(app: App, t: Harness):
     @app.task(limits=[Limit("api", rate="1/h")])
     def call_api(customer: str) -> None: ...

@@ -346,7 +346,7 @@ def audits(app: App) -> list[AuditRow]:
         return store.audits()
 
 
-@pytest.mark.quick_sample(81)
+@pytest.mark.slow
 @pytest.mark.parametrize("act", CASES, ids=lambda act: act.name)
 def test_python_api_cli_and_http_api_write_the_same_audit_entry(act: OperationCase, shared_url: str) -> None:
     seen: dict[str, tuple[object, ...]] = {}
@@ -444,7 +444,6 @@ def test_invalid_input_is_rejected_by_every_interface(
             assert client.request(method, f"/api/v1{path}", json=body).status_code == 400
 
 
-@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize(
     ("python", "command", "request_"), MISSPELLED_CALLS, ids=lambda one: one if isinstance(one, str) else ""
 )

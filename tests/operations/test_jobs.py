@@ -42,6 +42,7 @@ def printed(app: App, capsys: pytest.CaptureFixture[str], *argv: str) -> Any:
     return json.loads(capsys.readouterr().out)
 
 
+@pytest.mark.slow
 def test_python_api_cli_and_http_api_show_the_same_job_details(app: App, capsys: pytest.CaptureFixture[str]) -> None:
     @app.task(name="spend", queue="ai")
     def spend(ctx: Context, password: str) -> dict[str, int]:
@@ -63,6 +64,7 @@ def test_python_api_cli_and_http_api_show_the_same_job_details(app: App, capsys:
     assert "customer=ada" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_job_page_shows_tags(app: App) -> None:
     job = app.enqueue_by_name("send", {}, tags={"customer": "ada"})
     with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:

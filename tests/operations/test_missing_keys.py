@@ -18,6 +18,7 @@ from tests.store.beds import Bed
 from tests.store.helpers import Worker, put_new
 
 
+@pytest.mark.slow
 def test_missing_encryption_key_is_reported_in_the_status_the_doctor_output_and_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):

@@ -32,6 +32,7 @@ def failures(shop: Shop) -> dict[str, tuple[str, str]]:
     return {task: (keys[f"jobs_failing:{task}"], "warning") for task in ("order", "post")}
 
 
+@pytest.mark.slow
 def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_most_serious_first(shop: Shop):
     stage_ten_problems(shop)
     expected = [*EXPECTED, *failures(shop).values(), ("worker_lost:host-1", "warning"), ("dead_letters", "info")]

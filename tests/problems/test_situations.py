@@ -51,7 +51,6 @@ def severities(pager: Receiver) -> list[str]:
     return [event["payload"]["severity"] if "payload" in event else "resolved" for event in bodies(pager)]
 
 
-@pytest.mark.quick_sample(7)
 @pytest.mark.parametrize(
     ("engine", "name"),
     [("file", name) for name in SITUATIONS]
@@ -97,6 +96,7 @@ def test_doctor_shows_an_advisory_warning_as_a_note(shop: BusyShop, name: str):
     assert {finding.level for finding in findings if finding.problem} == {"note"}
 
 
+@pytest.mark.slow
 def test_arrivals_are_estimated_from_a_sample_among_the_jobs_of_other_queues(shop: BusyShop):
     shop.enqueue(10)
     shop.advance(MINUTE)
@@ -152,6 +152,7 @@ def test_older_process_takes_a_channel_only_when_no_newer_one_serves_it(shop: Bu
     assert bodies(pager) == []
 
 
+@pytest.mark.slow
 @sqlite_only
 def test_task_with_many_causes_raises_a_limited_number_of_alerts(shop: BusyShop, pager: Receiver):
     for letter in "abcdefghij":

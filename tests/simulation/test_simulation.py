@@ -30,6 +30,7 @@ simulate_once = cache(simulate)
 """Simulate a seed without planted bugs. Several tests examine the same seeds."""
 
 
+@pytest.mark.repeats("chunk")
 @pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):

@@ -75,6 +75,7 @@ def test_store_with_missing_tables_raises_an_error_instead_of_recreating_them(
     assert database.store_tables() == remaining
 
 
+@pytest.mark.slow
 def test_cli_commands_explain_that_the_database_has_lost_tables(database: SharedDatabase, cli: Cli) -> None:
     database.drop(*database.store_tables())
     for command in ("status", "jobs ls", "migrate", "migrate status", "migrate plan", "backup copies"):
@@ -129,6 +130,7 @@ def test_enqueue_in_the_callers_transaction_explains_missing_tables(database: Sh
     assert database.execute("select id from orders") == [(1,)]
 
 
+@pytest.mark.slow
 @postgres_only
 def test_async_enqueue_explains_missing_tables_without_showing_the_password(database: SharedDatabase) -> None:
     async def enqueue(app: App) -> None:

@@ -37,6 +37,7 @@ def require_same(engine: str, described: Catalogue, migrated: Catalogue) -> None
         pytest.fail("\n".join((advice, *edits)), pytrace=False)
 
 
+@pytest.mark.slow
 def test_sqlite_schema_file_matches_the_migrations(tmp_path: Path):
     path = tmp_path / "relet.db"
     open_store(f"sqlite:///{path}").close()
@@ -46,6 +47,7 @@ def test_sqlite_schema_file_matches_the_migrations(tmp_path: Path):
         require_same("sqlite", sqlite_catalogue(described), sqlite_catalogue(migrated))
 
 
+@pytest.mark.slow
 def test_postgres_schema_file_matches_the_migrations(pg_url: str, new_migrated_pg_url: str):
     with psycopg.connect(pg_url) as connection:
         connection.execute(schema_file("postgres").encode())

@@ -129,7 +129,6 @@ def test_error_for_a_misspelled_top_level_setting_ends_with_a_suggestion(
 ODD: tuple[object, ...] = (True, 1.5, "it's", "\0", [True], [[1]], {"a": 1.5}, {"": "="})
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("key", sorted({*KEYS, *BY_NAME}))
 def test_odd_config_value_is_either_accepted_or_raises_a_settings_error_but_never_crashes(
     tmp_path: Path, key: str

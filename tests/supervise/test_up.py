@@ -147,6 +147,7 @@ def test_program_ignoring_sigterm_is_killed(up: Up) -> None:
     until(lambda: "killed by SIGQUIT" in str(up.events("stubborn")))
 
 
+@pytest.mark.slow
 def test_stopping_a_program_also_kills_the_processes_that_it_started(up: Up) -> None:
     """This includes descendants that have left the program's process group."""
 
@@ -192,6 +193,7 @@ def test_program_must_be_restarted_manually_after_a_configuration_error(up: Up) 
     until(lambda: starts(up, "wrong") == 2)
 
 
+@pytest.mark.slow
 def test_reload_with_missing_settings_file_changes_nothing(up: Up) -> None:
     """This can happen during a checkout. The default programs must not replace the configured ones."""
     file, before = up.folder / "relet.toml", set(up.slots())

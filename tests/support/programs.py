@@ -15,7 +15,7 @@ SERVER_FOLDERS = ("/usr/sbin", "/usr/local/sbin")
 def missing_program(reason: str) -> NoReturn:
     """Skip the test on a developer's machine. Fail it in CI, where a skip would hide that nothing was tested."""
     if IN_CI:
-        pytest.fail(f"{reason}. In CI, every program that the tests need must be installed.", pytrace=False)
+        pytest.fail(f"{reason}. In CI, everything that the tests need must be present.", pytrace=False)
     pytest.skip(reason)
 
 

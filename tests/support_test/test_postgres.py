@@ -64,6 +64,7 @@ def test_template_database_is_built_once_and_each_copy_contains_its_rows(pg: Dat
     pg.drop_database(second)
 
 
+@pytest.mark.slow
 def test_template_database_whose_build_failed_is_built_again_on_the_next_request(pg: Databases) -> None:
     def fail(url: str) -> None:
         _make_table(url)

@@ -5,7 +5,6 @@ Run it once for each schema version, when that is released. The files go to `tes
 
 import gzip
 import io
-import json
 import os
 import subprocess
 import sys
@@ -17,7 +16,7 @@ import apsw
 from apsw.shell import Shell
 
 from tests.support.postgres import PostgresServer
-from tests.upgrade.sources import extract
+from tests.upgrade.sources import FIRST_WITH_RECEIPTS, extract
 
 HERE = Path(__file__).parent
 
@@ -30,23 +29,28 @@ def main(commit: str) -> None:
         version = max(int(step.name[:4]) for step in source.glob("relet/store/*/[0-9]*.sql"))
         urls = {"sqlite": f"sqlite:///{folder}/shop.db", "postgres": server.url(server.create_database())}
         for engine, url in urls.items():
-            kept = HERE / "stores" / f"{version:04}.{engine}.sql.gz"
-            said = _filled(source, url, folder)
+            if engine == "postgres":
+                _run(source, url, folder, "-m", "relet", "migrate")
+            printed = _run(source, url, folder, str(HERE / "fill.py"))
             text = _sqlite_text(folder / "shop.db") if engine == "sqlite" else _postgres_text(server, url)
-            text = text.replace(str(HERE.parents[1]), "/project").replace(name, "/data")
-            kept.write_bytes(gzip.compress(f"-- {json.dumps(said)}\n{text}".encode(), mtime=0))
-            print(kept, kept.stat().st_size)
+            _keep(HERE / "stores" / f"{version:04}.{engine}.sql.gz", printed, text, folder)
+        if version >= FIRST_WITH_RECEIPTS:
+            printed = _run(source, f"sqlite:///{folder}/jobs.db", folder, str(HERE / "bank.py"))
+            for database in ("bank", "jobs"):
+                text = _sqlite_text(folder / f"{database}.db")
+                _keep(HERE / "stores" / "bank" / f"{version:04}.{database}.sql.gz", printed, text, folder)
 
 
-def _filled(source: Path, url: str, folder: Path) -> dict[str, object]:
+def _run(source: Path, url: str, folder: Path, *arguments: str) -> str:
     env = {"PATH": os.environ["PATH"], "PYTHONPATH": str(source), "RELET_URL": url, "RELET_LOCK_DIR": str(folder)}
-    if url.startswith("postgres"):
-        subprocess.run([sys.executable, "-m", "relet", "migrate"], cwd=folder, env=env, check=True)
-    program = [sys.executable, str(HERE / "fill.py")]
-    found: dict[str, object] = json.loads(
-        subprocess.run(program, cwd=folder, env=env, check=True, stdout=subprocess.PIPE).stdout
-    )
-    return found
+    return subprocess.check_output([sys.executable, *arguments], cwd=folder, env=env, text=True).strip()
+
+
+def _keep(file: Path, printed: str, text: str, folder: Path) -> None:
+    """Save a dump without the paths of this machine. Its first line is a comment with what the program printed."""
+    text = text.replace(str(HERE.parents[1]), "/project").replace(str(folder), "/data")
+    file.write_bytes(gzip.compress(f"-- {printed}\n{text}".encode(), mtime=0))
+    print(file, file.stat().st_size)
 
 
 def _sqlite_text(file: Path) -> str:

@@ -6,14 +6,15 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import mkdtemp
 
-import pytest
-
 from tests.support.postgres import PLACE
+from tests.support.programs import missing_program
 
 ROOT = Path(__file__).parents[2]
 
-RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244", 38: "bab6b5c0"}
+RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244", 38: "bab6b5c0", 43: "9e93aaeb"}
 """The released commits, by the version of their schema."""
+
+FIRST_WITH_RECEIPTS = 43
 
 
 def extract(commit: str, place: Path) -> Path | None:
@@ -26,7 +27,7 @@ def extract(commit: str, place: Path) -> Path | None:
 
 
 def sources_of(commit: str) -> Path:
-    """Return the path of that commit's package, or skip the test.
+    """Return the path of that commit's package. If this clone lacks it, skip the test, or fail it in CI.
 
     All tests of a session share one copy, so that Python compiles it only once.
     """
@@ -34,7 +35,7 @@ def sources_of(commit: str) -> Path:
     if not shared.exists():
         extracted = extract(commit, Path(mkdtemp(dir=shared.parent)))
         if extracted is None:
-            pytest.skip("this clone has no history down to that release: git fetch --unshallow")
+            missing_program(f"This clone lacks the release {commit}. Run `git fetch --unshallow`")
         with suppress(OSError):  # Another process may have been faster.
             extracted.rename(shared)
     return shared

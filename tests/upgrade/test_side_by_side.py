@@ -25,11 +25,13 @@ pytestmark = pytest.mark.system  # The earlier releases come from git.
 TURNOVER_S = 1.0
 """The time for which jobs run between two steps of the upgrade."""
 
+*EARLIER, LAST = RELEASES
 
-@pytest.fixture(scope="module", params=[version for version in RELEASES if version < newest("sqlite")])
-def before(request: pytest.FixtureRequest) -> Path:
-    """The path of an earlier release's source."""
-    return sources_of(RELEASES[request.param])
+
+@pytest.fixture(scope="module", params=[*EARLIER, pytest.param(LAST, marks=pytest.mark.smoke)])
+def schema(request: pytest.FixtureRequest) -> int:
+    """The schema version of an earlier release."""
+    return request.param
 
 
 class MixedDeployment:
@@ -85,15 +87,14 @@ def deployment(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixed
         )
 
 
-def test_no_job_is_lost_or_run_twice_during_an_upgrade_under_load(deployment: MixedDeployment, before: Path) -> None:
+def test_no_job_is_lost_or_run_twice_during_an_upgrade_under_load(deployment: MixedDeployment, schema: int) -> None:
+    before = sources_of(RELEASES[schema])
     now = Path(__file__).parents[2] / "src"
     assert deployment.start(before, "setup", "-m", "relet", "migrate").wait(30) == 0
     old = deployment.worker(before, "old")
     buyers = [deployment.start(before, "old-buyer", "shop.py", str(deployment.sold))]
     until(lambda: deployment.runs() > 20)
-    assert read_schema_state(deployment.url).version < newest("sqlite"), (
-        "the release before has an older schema, or this shows nothing"
-    )
+    assert read_schema_state(deployment.url).version == schema
 
     assert deployment.start(now, "migrate", "-m", "relet", "migrate").wait(30) == 0
     assert read_schema_state(deployment.url).version == newest("sqlite")

@@ -15,30 +15,41 @@ from relet import App
 from relet.store.db.migrate import newest
 from relet.store.schema import bring_up_to_date, read_schema_state
 from tests.app.work import work_off
+from tests.upgrade.bank import PAYMENTS, Bank
 from tests.upgrade.fill import deliver, sell
-from tests.upgrade.sources import RELEASES
+from tests.upgrade.sources import FIRST_WITH_RECEIPTS, RELEASES
 
-STORES = sorted((Path(__file__).parent / "stores").glob("*.gz"))
+FOLDER = Path(__file__).parent / "stores"
+STORES = sorted(FOLDER.glob("*.gz"))
+
+
+def read_dump(file: Path):
+    """Return what the program printed that filled the database, and the SQL of the dump."""
+    first, _, text = gzip.decompress(file.read_bytes()).decode().partition("\n")
+    return json.loads(first.removeprefix("-- ")), text
+
+
+def restore_sqlite(text: str, file: Path) -> None:
+    script = file.with_suffix(".sql")
+    script.write_text(text)
+    connection = apsw.Connection(str(file))
+    Shell(db=connection).process_command(f".read {script}")
+    connection.close()
 
 
 @pytest.fixture(params=STORES, ids=lambda file: file.name.removesuffix(".sql.gz"))
 def kept(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[App, dict[str, str], str]]:
     """The store of an earlier release, and the ids that its program printed."""
-    first, _, text = gzip.decompress(request.param.read_bytes()).decode().partition("\n")
+    said, text = read_dump(request.param)
     if ".sqlite." in request.param.name:
         url = f"sqlite:///{tmp_path}/shop.db"
-        script = tmp_path / "shop.sql"
-        script.write_text(text)
-        connection = apsw.Connection(str(tmp_path / "shop.db"))
-        Shell(db=connection).process_command(f".read {script}")
-        connection.close()
+        restore_sqlite(text, tmp_path / "shop.db")
     else:
         url = request.getfixturevalue("pg_url")
         with psycopg.connect(url, autocommit=True) as raw:
             raw.execute(text.encode())
     assert read_schema_state(url).version == int(request.param.name[:4])
     bring_up_to_date(url)
-    said = json.loads(first.removeprefix("-- "))
     with App(url) as app:
         yield app, said["jobs"], said["secret"]
 
@@ -95,6 +106,23 @@ def test_flow_started_by_an_earlier_release_resumes_without_repeating_its_comple
     with app.worker():
         assert first.result("60s") == ["__main__", "by van"]
         assert second.result("60s") == ["tests.upgrade.fill", "by van"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("schema", [version for version in RELEASES if version >= FIRST_WITH_RECEIPTS])
+def test_receipt_and_outbox_of_an_earlier_release_pay_each_order_once(tmp_path: Path, schema: int) -> None:
+    for database in ("bank", "jobs"):
+        ids, text = read_dump(FOLDER / "bank" / f"{schema:04}.{database}.sql.gz")
+        restore_sqlite(text, tmp_path / f"{database}.db")
+    bank = Bank(tmp_path)
+    bring_up_to_date(bank.app.url)
+
+    with bank.app, bank.app.worker(keep_finished="3650d"):
+        results = [bank.app.job(job_id).result("60s") for job_id in ids]
+
+    assert results == ["paid by __main__", "paid by tests.upgrade.bank"]
+    with bank.engine.connect() as connection:
+        assert connection.scalars(PAYMENTS.select()).all() == [1, 2]
 
 
 def test_every_earlier_release_can_start_on_newest_schema(shared_url: str) -> None:

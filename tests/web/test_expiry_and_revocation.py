@@ -220,6 +220,7 @@ def stream_url(request: pytest.FixtureRequest, app: App, monkeypatch: pytest.Mon
     return f"{API}/jobs/{app.tasks['resize'].enqueue().id}/events"
 
 
+@pytest.mark.slow
 def test_open_event_stream_ends_when_its_token_is_revoked(store: Store, site: TestClient, stream_url: str):
     token = make_token(store, "ann", Role.VIEWER, "root")
     with open_stream(site, stream_url, token) as read:

@@ -89,6 +89,7 @@ def test_health_response_has_legacy_format(app: App, open_site: TestClient):
     assert list(found["summary"]) == ["totalActive", "totalCompleted", "totalFailed", "allHealthy"]
 
 
+@pytest.mark.slow
 def test_stats_endpoints_report_running_worker(app: App, open_site: TestClient):
     def told():
         return open_site.get("/distributed/stats").json()

@@ -38,6 +38,7 @@ def test_webhook_can_be_updated_disabled_and_deleted_and_its_secret_is_shown_onl
         assert open_site.post(f"{API}/webhooks/ops/{name}", json={}).status_code == 404
 
 
+@pytest.mark.slow
 def test_deliveries_appear_in_api_and_dashboard(open_site: TestClient, secret: str):
     sent = open_site.post(f"{API}/webhooks/ops/test", json={}).json()["delivery"]
     (listed,) = open_site.get(f"{API}/deliveries", params={"webhook": "ops"}).json()["deliveries"]

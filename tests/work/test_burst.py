@@ -33,6 +33,7 @@ def run_burst(app: App, patience_us: int = 45 * SECOND, **settings: Any) -> Burs
 def nothing(n: int = 0) -> None: ...
 
 
+@pytest.mark.slow
 def test_burst_worker_also_runs_the_jobs_that_its_jobs_enqueue(app: App) -> None:
     ran: list[object] = []
 

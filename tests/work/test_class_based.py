@@ -46,6 +46,7 @@ def test_class_based_worker_processes_its_jobs(sandbox: Sandbox, app: App) -> No
     assert not worker.status().is_running
 
 
+@pytest.mark.slow
 def test_two_instances_of_one_worker_class_can_run_side_by_side(sandbox: Sandbox, app: App) -> None:
     options: dict[str, Any] = {"lock_dir": str(sandbox.folder / "locks"), "max_concurrent_jobs": 2}
     with Orders(app, **options) as one, Orders(app, **options):
@@ -90,6 +91,7 @@ class Parcels(ProcessingWorker):
         raise ValueError(job.data["number"])
 
 
+@pytest.mark.slow
 def test_class_attributes_set_task_options(sandbox: Sandbox, app: App) -> None:
     worker = Parcels(app, lock_dir=str(sandbox.folder / "locks"))
     address = {"street": "Main: 1"}

@@ -62,6 +62,7 @@ def test_any_exception_in_child_process_fails_job_without_killing_process(sandbo
         assert "process" not in row.error, f"{name} took its process down: {row.error}"
 
 
+@pytest.mark.slow
 def test_failed_job_is_retried_until_it_succeeds(any_sandbox: Sandbox) -> None:
     any_sandbox.worker()
     assert tasks.flaky.enqueue(any_sandbox.ledger).result("45s") == 3
@@ -108,6 +109,7 @@ def test_job_with_undecodable_arguments_fails_without_affecting_other_jobs(any_s
         until(lambda job=job: any_sandbox.store.insights.job(job.id).state is State.DEAD)  # type: ignore[misc,union-attr]
 
 
+@pytest.mark.slow
 def test_job_of_unknown_task_is_not_claimed(any_sandbox: Sandbox) -> None:
     any_sandbox.store.enqueue([NewJob(b"u" * 16, "nobody.knows")])
     any_sandbox.worker()

@@ -23,6 +23,7 @@ def test_enqueuing_a_job_again_returns_the_existing_job_if_its_unique_key_is_tak
     assert app.jobs.again_all(state="cancelled") == 0
 
 
+@pytest.mark.slow
 def test_enqueuing_a_job_again_is_refused_if_its_queue_is_closed(app: App) -> None:
     old = app.task(name="t")(lambda: None).enqueue()
     app.queues["default"].close()

@@ -51,6 +51,7 @@ def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
         t.play(step)
 
 
+@pytest.mark.slow
 def test_failing_scheduled_task_is_retried_at_growing_intervals_of_a_few_minutes_until_it_succeeds(
     app: App, bed: Bed
 ) -> None:

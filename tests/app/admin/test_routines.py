@@ -266,6 +266,7 @@ def test_event_emitted_when_a_schedule_fires_has_the_job_id_and_due_time_as_read
     assert events == [{"schedule": "hourly", "due_at": firing.due_at.isoformat(), "job": str(firing.job_id)}]
 
 
+@pytest.mark.slow
 def test_deploy_that_moves_one_routine_and_renames_another(app: App, shared_url: str, tmp_path: Path) -> None:
     def report() -> None: ...
     def cleanup() -> None: ...

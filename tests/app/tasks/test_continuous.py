@@ -74,6 +74,7 @@ def _passed(app: App, name: str) -> RoutineStatus | None:
     return found if found is not None and found.successes > 3 else None
 
 
+@pytest.mark.slow
 def test_attempt_number_rises_after_a_failed_iteration_and_resets_after_a_successful_one(
     lite: App, tmp_path: Path
 ) -> None:

@@ -46,6 +46,7 @@ def test_creating_app_reads_no_settings_and_creates_no_files(tmp_path: Path, mon
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_app_without_url_uses_store_from_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RELET_URL", f"sqlite:///{tmp_path}/env.db")
     with App():

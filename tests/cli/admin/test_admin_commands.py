@@ -34,6 +34,7 @@ def test_bulk_action_can_be_previewed_run_with_progress_and_undone(
     assert len(cli("jobs", "ls", "--customer", "globex", "--state", "ready", "--json").json["jobs"]) == 2
 
 
+@pytest.mark.slow
 def test_cli_can_pause_throttle_and_resume_the_jobs_of_one_customer(cli: Cli, shop: SampleStore) -> None:
     flood(shop)
     cli("customers", "pause", "acme")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from relet.records.breakers import BreakerStatus
 from relet.records.status import Status
 from relet.rules.limits.breaker import BreakerRule
@@ -74,6 +76,7 @@ def test_doctor_reports_open_breakers(cli: Cli, shop: SampleStore) -> None:
     assert "relet breakers show stripe" in said
 
 
+@pytest.mark.slow
 def test_status_command_and_queue_listing_both_show_open_breakers(cli: Cli, shop: SampleStore) -> None:
     declare(shop)
     shop.store.declare_breakers({"queue:default": BreakerRule(2)}, "worker-1")

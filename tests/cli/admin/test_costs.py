@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from relet.records.costs import Cost
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.cli.conftest import Cli, SampleStore
@@ -45,6 +47,7 @@ def test_costs_command_rejects_an_unknown_field_to_group_by(cli: Cli, shop: Samp
     assert (wrong.status, "task, queue, model, tenant, kind, day, hour" in wrong.err) == (2, True)
 
 
+@pytest.mark.slow
 def test_jobs_show_includes_job_cost(cli: Cli, shop: SampleStore) -> None:
     consume(shop)
     (job,) = cli("jobs", "ls", "--json").json["jobs"]

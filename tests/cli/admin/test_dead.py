@@ -5,12 +5,15 @@ from __future__ import annotations
 from pathlib import Path
 from uuid import UUID
 
+import pytest
+
 from relet.job.state import State
 from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
 
 
+@pytest.mark.slow
 def test_ls_shows_unresolved_dead_letters_and_total(cli: Cli, shop: SampleStore) -> None:
     ids = [shop.die(error=f"ValueError: {n}") for n in range(3)]
     shop.store.resolve_dead(ids[0], True, "ann", "")
@@ -59,6 +62,7 @@ def test_dead_job_can_be_retried_with_different_arguments(cli: Cli, shop: Sample
     assert (row.state, row.args) == (State.READY, '{"order":8}')
 
 
+@pytest.mark.slow
 def test_dead_jobs_with_the_same_error_can_be_retried_together_with_an_added_argument(
     cli: Cli, shop: SampleStore
 ) -> None:
@@ -136,6 +140,7 @@ def test_dead_rm_command_deletes_the_dead_letter_and_its_job(cli: Cli, shop: Sam
     assert shop.state(kept) is State.DEAD
 
 
+@pytest.mark.slow
 def test_muting_a_group_of_similar_failures_resolves_its_dead_letters(cli: Cli, shop: SampleStore) -> None:
     for n in range(2):
         shop.die(error=f"OSError: no route to host {n}")
@@ -195,6 +200,7 @@ def test_reopen_with_a_filter_changes_only_the_matching_resolved_dead_letters(cl
     assert [row[0] for row in cli("dead", "ls").rows] == [text(matching)]
 
 
+@pytest.mark.slow
 def test_unmuting_a_group_of_similar_failures_reopens_only_the_dead_letters_of_that_group(
     cli: Cli, shop: SampleStore
 ) -> None:

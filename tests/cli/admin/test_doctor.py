@@ -137,6 +137,7 @@ def test_doctor_checks_that_the_configured_app_loads_and_its_tasks_have_timeouts
     assert {one["check"]: one["level"] for one in ran.json["findings"]}["app"] == "bad"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fresh_modules")
 def test_pending_jobs_that_no_longer_match_task_signature_are_reported(
     cli: Cli, shop: SampleStore, tmp_path: Path

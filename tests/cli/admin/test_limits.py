@@ -20,6 +20,7 @@ def test_ls_and_show_print_the_concurrency_and_rate_of_a_limit_in_readable_form(
     assert "1 at once, 3/5s" in cli("limits", "show", "stripe").out
 
 
+@pytest.mark.slow
 def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: SampleStore) -> None:
     for argv, said in (
         (("set", "--rate", "9/min"), "set 2 limits"),

@@ -372,6 +372,7 @@ def test_top_command_prints_a_single_snapshot_when_the_output_is_not_a_terminal(
     assert "\x1b" not in done.stdout
 
 
+@pytest.mark.slow
 def test_invalid_utf8_name_is_rejected_without_traceback(project: Project) -> None:
     raw = warm.run(
         [*RELET, "queues", "pause", b"a\xff"],

@@ -19,6 +19,7 @@ def test_migrate_plan_lists_the_pending_migrations_without_applying_them(cli: Cl
     assert cli("migrate", "status", "--url", url).status == 6
 
 
+@pytest.mark.slow
 def test_apply_migrates_the_schema_and_a_second_run_changes_nothing(cli: Cli, tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/new.db"
     first = cli("migrate", "--url", url, "--json")
@@ -29,12 +30,14 @@ def test_apply_migrates_the_schema_and_a_second_run_changes_nothing(cli: Cli, tm
     assert cli("migrate", "status", "--url", url).status == 0
 
 
+@pytest.mark.slow
 def test_apply_prints_one_line_for_an_empty_database(cli: Cli, tmp_path: Path) -> None:
     done = cli("migrate", "--url", f"sqlite:///{tmp_path}/new.db")
     (line,) = (done.out + done.err).splitlines()
     assert line.endswith("Relet's tables were created")
 
 
+@pytest.mark.slow
 def test_apply_names_each_step_of_an_upgrade(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"sqlite:///{tmp_path}/old.db"
     *earlier, last = migrate.steps("sqlite")

@@ -77,6 +77,7 @@ def test_task_outside_a_canvas_stores_no_links(shop):
     assert timeline(shop, result.id)[1] == {str(shop.job(result).id)}
 
 
+@pytest.mark.slow
 def test_group_is_linked_inside_a_transaction_that_locks_sqlite(tmp_path):
     with deployed(tmp_path, f"sqlite:///{tmp_path}/jobs.db") as shop:
         shop.relet.open()

@@ -48,6 +48,7 @@ def test_hourly_daily_weekly_and_monthly_budget_periods_follow_the_utc_calendar(
     assert window_bounds(window, at(*until))[0] == at(*until)
 
 
+@pytest.mark.slow
 @given(TIMES, st.sampled_from(WINDOWS))
 def test_each_budget_period_starts_exactly_when_the_previous_one_ends(now: int, window: Window):
     began_at, until_at = window_bounds(window, now)

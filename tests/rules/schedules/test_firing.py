@@ -39,6 +39,7 @@ def test_unfinished_run_does_not_prevent_catching_up_after_downtime(
     assert not live or live + len(plan.fire) <= max(live, len(alone) + 1), "they do not pile up"
 
 
+@pytest.mark.slow
 @given(seconds, catchups, overlaps, st.integers(0, ON_TIME_US), st.integers(1, 40))
 def test_schedule_queues_at_most_one_run_behind_an_unfinished_run(
     every: int, catchup: Any, overlap: Any, late_us: int, live: int

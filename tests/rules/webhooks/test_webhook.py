@@ -35,6 +35,7 @@ from relet.rules.webhooks.webhook_address import is_allowed_address, parse_netwo
 raws = st.binary(min_size=24, max_size=64)
 
 
+@pytest.mark.slow
 @given(raw=raws, body=st.text(max_size=200))
 def test_independent_library_can_verify_our_webhook_signature(raw: bytes, body: str) -> None:
     now = int(datetime.now(UTC).timestamp() * 1e6)
@@ -93,6 +94,7 @@ def test_invalid_url_or_url_with_credentials_is_refused(url: str) -> None:
         checked_url(url)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=50))
 @example("\x00")
 def test_accepted_webhook_url_never_contains_control_characters_or_a_user_name(text: str) -> None:

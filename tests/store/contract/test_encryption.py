@@ -52,7 +52,6 @@ def test_worker_without_the_decryption_key_skips_the_job(bed: Bed, store: Store)
     assert Worker(keyed(bed, NEW, OLD)).take().args == ARGS
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize(("before", "after"), [("plain", NEW), (OLD, NEW), (OLD, "plain")], ids=["on", "new", "off"])
 def test_old_key_is_no_longer_needed_for_any_job_after_key_rotation(bed: Bed, before: str, after: str):
     old, both, only = keyed(bed, before), keyed(bed, after, OLD), keyed(bed, after)

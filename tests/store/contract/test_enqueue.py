@@ -200,6 +200,7 @@ def test_one_unique_key_conflict_rolls_back_an_enqueue_of_a_thousand_jobs(store:
     assert bed.rows("select count(*) from relet.job") == [(1,)]
 
 
+@pytest.mark.slow
 def test_a_thousand_jobs_with_different_priorities_delays_and_keys_can_be_enqueued_at_once(store: Store, bed: Bed):
     jobs = [
         new(priority=n % 3, delay_us=SECOND if n % 5 == 0 else 0, unique=f"k{n}" if n % 7 == 0 else None)

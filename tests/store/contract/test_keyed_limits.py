@@ -561,7 +561,6 @@ def test_enqueuing_the_same_job_twice_takes_only_one_concurrency_slot(store: Sto
     assert store.insights.limits()[0].passed == 1
 
 
-@pytest.mark.quick_sample(9)
 @pytest.mark.parametrize("seed", range(8))
 def test_random_workload_never_exceeds_a_limit_or_starves_a_job(store: Store, other: Store, bed: Bed, seed: int):
     dice = Random(seed)

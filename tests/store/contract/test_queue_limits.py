@@ -205,7 +205,6 @@ def test_per_second_and_per_minute_rate_limits_on_one_queue_are_both_enforced(st
     assert [count for count in started if count] == [3, 2, 3, 2]
 
 
-@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("seed", range(5))
 def test_random_claims_never_exceed_the_rate_limit_in_any_time_window(store: Store, bed: Bed, seed: int):
     """Log every start, then check every window of the rate's length against the log."""

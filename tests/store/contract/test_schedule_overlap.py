@@ -110,7 +110,6 @@ def test_cancelling_a_retried_run_keeps_the_next_one_behind_the_run_in_progress(
     assert run_one_at_a_time(store, worker) == dead[1:]
 
 
-@pytest.mark.quick_sample(10)
 @pytest.mark.parametrize("seed", range(10))
 def test_random_cancels_and_retries_never_unblock_two_runs(store: Store, bed: Bed, seed: int):
     rng = Random(seed)

@@ -415,6 +415,7 @@ def test_schedule_cannot_be_deleted_while_a_live_worker_defines_it_in_code(store
     assert store.delete_schedule("report")
 
 
+@pytest.mark.slow
 def test_app_is_warned_when_it_overwrites_a_schedule_of_the_same_name_from_another_app(store: Store):
     declare(store, schedule())
     assert store.declare_schedules([schedule(task="ours")], "code") == DeclareResult(

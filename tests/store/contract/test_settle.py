@@ -111,7 +111,6 @@ def test_store_detects_which_of_several_job_results_it_has_already_saved(store: 
     assert worker.settle(first, second, third) == (SettleAnswer.ACCEPTED, SettleAnswer.REPLAYED, SettleAnswer.ACCEPTED)
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("ended", BY_WORKERS)
 @pytest.mark.parametrize("unique", [None, "k"])
 def test_result_sent_twice_in_one_transaction_is_recorded_once(

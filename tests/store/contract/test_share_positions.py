@@ -72,7 +72,6 @@ class StoreAndModel:
             assert 0 <= seq - job.place < MAX_TENANT_OFFSET
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("seed", range(4))
 def test_order_of_jobs_in_the_queue_matches_a_reference_model_of_fair_sharing(store: Store, bed: Bed, seed: int):
     both = StoreAndModel(store, bed, seed)

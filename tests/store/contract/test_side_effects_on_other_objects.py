@@ -150,7 +150,6 @@ def test_admin_action_and_its_undo_change_only_the_object_they_target(
     assert of_two(bed) == before
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("action", REVERSIBLE_ACTIONS.values(), ids=REVERSIBLE_ACTIONS)
 def test_admin_action_can_be_applied_again_after_being_undone(store: Store, action: ReversibleAction) -> None:
     for name in ("one", "two"):

@@ -38,6 +38,7 @@ def played(operation: str) -> tuple[str, Callable[[DependencyScenario, Store], o
     return operation, lambda scene, store: OPERATIONS[operation](scene.bonds, store)
 
 
+@pytest.mark.repeats("way")
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)

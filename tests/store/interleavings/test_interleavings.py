@@ -106,6 +106,7 @@ def faults(scene: LifecycleScenario, stepper: Stepper, mine: str, theirs: str) -
         place += 1
 
 
+@pytest.mark.repeats("way")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)
 def test_two_concurrent_operations_give_the_same_result_as_running_them_in_sequence(
@@ -118,6 +119,7 @@ def test_two_concurrent_operations_give_the_same_result_as_running_them_in_seque
     assert not found, "\n".join(found)
 
 
+@pytest.mark.repeats("mine")
 @pytest.mark.parametrize("mine", PLAYED)
 def test_operations_racing_on_two_cluster_nodes_give_the_same_result_as_running_them_in_sequence(mine: str):
     with closing(ClusterBed()) as bed:
@@ -144,6 +146,7 @@ def triple_faults(scene: LifecycleScenario, stepper: Stepper, operations: tuple[
     return found
 
 
+@pytest.mark.repeats("gap")
 @pytest.mark.parametrize("gap", [0, 1, 2] if SCALE == 1 else range(12))
 def test_three_concurrent_operations_leave_the_database_consistent(scene: LifecycleScenario, gap: int):
     stepper = Stepper(scene.mine)

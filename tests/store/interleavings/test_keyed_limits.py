@@ -106,6 +106,7 @@ def played(operation: str) -> tuple[str, Callable[[KeyedLimitScenario, Store], o
     return operation, OPERATIONS[operation]
 
 
+@pytest.mark.repeats("way")
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)

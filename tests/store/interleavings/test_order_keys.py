@@ -50,6 +50,7 @@ def test_ordered_jobs_stay_in_order_while_another_transaction_locks_one_of_them(
     assert drained(worker) == line[1:]
 
 
+@pytest.mark.slow
 def test_dead_job_cannot_be_retried_while_a_dependent_job_is_locked(bed: Bed):
     store, parent = bed.open(), ordered(continues=True)
     line, worker = put(store, parent, ordered(after=(After(parent.id, hold=True),))), Worker(store)

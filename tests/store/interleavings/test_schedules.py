@@ -119,6 +119,7 @@ IN_ANY_ORDER = {"trigger", "change"}
 scene = scenario_fixture(ScheduleScenario)
 
 
+@pytest.mark.repeats("way")
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)

@@ -70,7 +70,6 @@ ALLOWED_SCANS = {
 }
 
 
-@pytest.mark.quick_sample(7)
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_no_sql_statement_scans_a_large_table_without_a_row_limit(name: str) -> None:
     bed = memory_bed()

@@ -170,7 +170,6 @@ class RandomHistory:
         assert found == self.model.state
 
 
-@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("seed", range(PLAYS))
 def test_jobs_under_per_key_limits_have_the_states_that_a_reference_model_predicts(bed: Bed, store: Store, seed: int):
     play(bed, RandomHistory(bed, store, seed), seed, STEPS)

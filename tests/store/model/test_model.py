@@ -35,6 +35,7 @@ def test_sqlite_matches_reference_model():
     run_state_machine_as_test(lambda: StoreMachine(memory_bed), settings=chosen(60))
 
 
+@pytest.mark.repeats("chunk")
 @pytest.mark.parametrize("chunk", range(4 * SCALE))
 def test_sqlite_matches_the_reference_model_over_long_random_sequences_of_operations(chunk: int):
     for seed in range(chunk * 30, (chunk + 1) * 30):

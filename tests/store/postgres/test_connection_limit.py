@@ -63,6 +63,7 @@ def test_transaction_waits_for_another_while_short_calls_go_on(url: str):
         assert waiting.result().id
 
 
+@pytest.mark.slow
 def test_wait_for_a_connection_ends_with_the_call_timeout_and_names_the_setting(url: str):
     with make_app(url, max_connections=2, call_timeout="500ms") as app, ThreadPoolExecutor(1) as threads:
         with app.transaction(), pytest.raises(StoreUnavailable, match="max_connections = 2"):
@@ -234,6 +235,7 @@ def test_refusal_closes_the_spare_connections_at_once(limited_url: str, raw: Raw
         until(lambda: connections(raw) == 0)
 
 
+@pytest.mark.slow
 def test_store_reports_the_limit_of_its_role(limited_url: str, url: str):
     with closing(open_store(limited_url)) as limited, closing(open_store(url)) as superuser:
         facts = limited.insights.engine_facts()

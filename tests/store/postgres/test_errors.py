@@ -111,6 +111,7 @@ def test_query_to_an_unresponsive_server_fails_at_the_deadline(
     assert store.now() > 0
 
 
+@pytest.mark.slow
 def test_claiming_jobs_from_an_unresponsive_server_raises_an_outcome_unknown_error(
     proxy: PostgresProxy, open_store: Open
 ):

@@ -125,6 +125,7 @@ def test_failover_renews_worker_leases_correctly_despite_clock_skew(
     assert [one.returned for one in open_store().reclaim_expired()] == [1]
 
 
+@pytest.mark.slow
 def test_server_is_still_used_when_its_replication_timeline_cannot_be_read(
     servers: SimulatedServers, raw: Raw, url: str, proxy: PostgresProxy, open_store: Open
 ):

@@ -30,6 +30,7 @@ def migrate_to(url: str, last: int) -> None:
         migrate_postgres(url)
 
 
+@pytest.mark.slow
 def test_step_that_blocks_several_tables_locks_them_all_first(pg_url: str):
     migrate_to(pg_url, FIRST_RELEASED_SCHEMA)
     with psycopg.connect(pg_url) as connection:

@@ -143,6 +143,7 @@ def test_store_detects_that_it_is_connected_through_a_connection_pooler(
     assert pooled.notifier() is None, "so that the worker polls"
 
 
+@pytest.mark.smoke
 def test_jobs_run_normally_through_pooler(stores: Callable[[], PostgresStore], raw: Raw):
     workers = [Worker(stores(), f"w{n}") for n in range(3)]
     put(stores(), *news(30), *[new(unique=f"k{n}") for n in range(6)], *[new(unique="k1"), new(delay_us=10**9)])
@@ -159,6 +160,7 @@ def test_jobs_run_normally_through_pooler(stores: Callable[[], PostgresStore], r
     assert raw.execute("select count(*) from relet.unique_key").fetchone() == (0,)
 
 
+@pytest.mark.smoke
 def test_no_settings_or_prepared_statements_leak_to_server_connections(
     stores: Callable[[], PostgresStore], pooled_url: str
 ):
@@ -212,6 +214,7 @@ def test_queue_limits_work_through_a_pooler_when_postgres_defaults_to_serializab
     assert theirs.claim(5) == ()
 
 
+@pytest.mark.smoke
 def test_schema_can_be_migrated_through_pooler(pooled_url: str):
     assert migrate_postgres(f"{pooled_url}?schema=second") == newest("postgres")
     assert migrate_postgres(f"{pooled_url}?schema=second") == 0

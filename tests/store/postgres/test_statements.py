@@ -9,6 +9,7 @@ from relet.store.postgres.db_connection import statements
 from tests.store.postgres.conftest import Raw
 
 
+@pytest.mark.slow
 def test_every_statement_can_be_prepared(raw: Raw):
     for name, statement in statements("relet").items():
         raw.execute(f'prepare "{name}" as '.encode() + statement.sql)

@@ -78,7 +78,7 @@ def check_agreement(routes: Routes, steps: list[Step]) -> list[Record]:
     return expected
 
 
-@pytest.mark.quick_sample(25)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEQUENCES))
 def test_routes_agree_on_a_random_sequence(routes: Routes, seed: int):
     check_agreement(routes, random_sequence(seed))
@@ -100,7 +100,7 @@ def job(number: int, *parents: int, queue: str = "default", on_conflict: Any = "
     return NewJob(id_of(number), "t", queue, options=Options(**options), on_conflict=on_conflict, after=after)
 
 
-@pytest.mark.quick_sample(10)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "jobs",
     [
@@ -142,6 +142,7 @@ def test_closed_queue_refuses_a_duplicate(routes: Routes):
     assert check_agreement(routes, steps)[-1]["answer"].startswith("Refused")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, pytest.param({"order": "x"}, marks=pytest.mark.slow)])
 def test_repeating_a_job_id_creates_no_second_job(routes: Routes, options: dict[str, str]):
     call = Enqueue((job(1, **options),))

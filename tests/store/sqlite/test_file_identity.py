@@ -135,6 +135,7 @@ def test_idle_worker_is_notified_of_new_jobs_after_the_database_file_is_replaced
         assert notifier.take()
 
 
+@pytest.mark.slow
 def test_deleted_directory_raises_clear_error(opens: Open, file: Path):
     store = opens()
     shutil.rmtree(file.parent)

@@ -158,12 +158,14 @@ def test_store_closes_its_apsw_connection_when_sqlite3_opens_the_same_file(
         assert mine.execute("select count(*) from relet_job").fetchone() == (0,)
 
 
+@pytest.mark.slow
 def test_store_stays_connected_when_the_application_opens_another_sqlite_database(app: App, tmp_path: Path) -> None:
     for other in (":memory:", "", "file::memory:", "file:x?mode=memory", str(tmp_path / "other.db")):
         sqlite3.connect(other, uri=True).close()
     assert has_open(tmp_path / "shop.db")
 
 
+@pytest.mark.slow
 def test_sqlite3_connect_waits_until_an_open_relet_transaction_has_ended(app: App, tmp_path: Path) -> None:
     begun, ended = threading.Event(), threading.Event()
 
@@ -267,6 +269,7 @@ def test_enqueue_that_would_deadlock_fails_without_blocking_other_threads(app: A
     assert sorted(job.args["line"] for job in app.jobs.list()) == [0, 1, 2, 3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", [False, True])
 def test_transaction_offers_the_same_connection_api_with_either_sqlite_driver(
     app: App, tmp_path: Path, shared: bool

@@ -9,6 +9,7 @@ from relet.store.open import open_store
 from relet.store.sqlite.driver import StdlibDriver
 
 
+@pytest.mark.slow
 def test_sqlite_version_with_corruption_bug_warns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(StdlibDriver, "library", (3, 45, 1))
 

@@ -4,6 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from uuid import uuid4
 
+import pytest
+
 from relet.store.open import open_store
 from tests.store.helpers import news, put
 
@@ -12,6 +14,7 @@ def rows(store, sql):
     return store.db.driver.execute(sql)
 
 
+@pytest.mark.slow
 def test_in_memory_stores_have_the_usual_schema_and_distinct_ids(tmp_path):
     urls = ("sqlite:///:memory:", "sqlite:///:memory:", f"sqlite:///{tmp_path}/jobs.db")
     with ExitStack() as stack:

@@ -65,6 +65,7 @@ def test_worker_is_notified_when_a_job_is_enqueued_on_another_connection(opened:
     assert not notifier.take()
 
 
+@pytest.mark.slow
 def test_all_idle_workers_are_notified(opened: Open, store: Store):
     first, second = notifier_of(store), notifier_of(other := opened())
 
@@ -74,6 +75,7 @@ def test_all_idle_workers_are_notified(opened: Open, store: Store):
     assert second.take()
 
 
+@pytest.mark.slow
 def test_rolled_back_enqueue_does_not_notify(opened: Open, store: Store):
     notifier = notifier_of(store)
     other = opened()
@@ -85,6 +87,7 @@ def test_rolled_back_enqueue_does_not_notify(opened: Open, store: Store):
     assert not notifier.take()
 
 
+@pytest.mark.slow
 def test_worker_is_notified_when_a_delayed_job_becomes_due_or_a_dead_workers_job_is_requeued(
     opened: Open, clock: ManualClock
 ):
@@ -133,6 +136,7 @@ def test_closed_store_frees_its_listener_socket(opened: Open):
         gone.close()
 
 
+@pytest.mark.slow
 def test_worker_gets_no_notifications_when_the_maximum_number_of_workers_is_already_listening(opened: Open):
     stores = [opened() for _ in range(MAX_LISTENERS + 1)]
 

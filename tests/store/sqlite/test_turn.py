@@ -32,6 +32,7 @@ def store(tmp_path: Path) -> Iterator[SqliteStore]:
     opened.close()
 
 
+@pytest.mark.slow
 def test_claiming_jobs_and_saving_results_reuse_their_prepared_statements(store: SqliteStore) -> None:
     worker, prepared = Worker(store), list[object]()
     put(store, *news(40))
@@ -48,6 +49,7 @@ def test_claiming_jobs_and_saving_results_reuse_their_prepared_statements(store:
     assert prepared == []
 
 
+@pytest.mark.slow
 def test_worker_can_claim_and_finish_more_jobs_at_once_than_fit_in_one_sql_statement(store: SqliteStore) -> None:
     worker, jobs = Worker(store), put(store, *news(2 * sum(CHUNK_SIZES) + 3))
 
@@ -59,6 +61,7 @@ def test_worker_can_claim_and_finish_more_jobs_at_once_than_fit_in_one_sql_state
     assert worker.renew().held == ()
 
 
+@pytest.mark.slow
 def test_one_stale_job_result_does_not_prevent_saving_the_other_results(store: SqliteStore) -> None:
     first, second = Worker(store), Worker(store, "other")
     put(store, *news(300))
@@ -83,6 +86,7 @@ def test_job_result_that_appears_twice_in_one_batch_is_saved_only_once(store: Sq
     assert answers == (SettleAnswer.ACCEPTED, SettleAnswer.ACCEPTED, SettleAnswer.REPLAYED)
 
 
+@pytest.mark.slow
 def test_deleted_job_is_never_claimed_even_if_its_queue_entry_remains(store: SqliteStore) -> None:
     worker, jobs = Worker(store), put(store, *news(3))
     store.db.driver.execute("delete from relet_job where id = ?", (jobs[1],))
@@ -107,6 +111,7 @@ def test_claiming_jobs_runs_the_given_callback_before_the_commit(store: SqliteSt
     assert seen == [(True, [(3,)])]
 
 
+@pytest.mark.slow
 def test_claiming_many_jobs_calls_back_into_the_worker_several_times(store: SqliteStore) -> None:
     worker, parts = Worker(store), list[float]()
     put(store, *news(MANY_ROWS))
@@ -116,6 +121,7 @@ def test_claiming_many_jobs_calls_back_into_the_worker_several_times(store: Sqli
     assert parts == [PENDING_WORK_SHARE, PENDING_WORK_SHARE, 1]
 
 
+@pytest.mark.slow
 def test_worker_can_do_other_work_while_waiting_for_the_write_lock(store: SqliteStore) -> None:
     worker, holds, may_end = Worker(store), Event(), Event()
     put(store, *news(3))

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.system
 NewPage = Callable[..., Any]
 
 
+@pytest.mark.smoke
 def test_dead_job_can_be_found_and_retried_without_javascript(new_page: NewPage, served: str, app: App):
     job = app.enqueue_by_name("mail.send", {"to": "bad", "n": 4711})
     work_off(app)
@@ -33,6 +34,7 @@ def test_dead_job_can_be_found_and_retried_without_javascript(new_page: NewPage,
     job.cancel()
 
 
+@pytest.mark.smoke
 def test_dead_letters_can_be_retried_by_keyboard_and_retry_is_audited(
     new_page: NewPage, served: str, app: App, errors: list[str]
 ):
@@ -66,6 +68,7 @@ def test_dead_letters_can_be_retried_by_keyboard_and_retry_is_audited(
     work_off(app)
 
 
+@pytest.mark.smoke
 def test_live_update_preserves_focus_input_and_scroll_position(new_page: NewPage, served: str, app: App):
     job = app.enqueue_by_name("mail.send", {"to": "bad", "n": 1}, queue="live")
     work_off(app)

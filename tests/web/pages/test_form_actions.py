@@ -47,6 +47,7 @@ def test_schedule_is_deleted_only_after_confirmation(app: App, open_site: TestCl
     assert [schedule.name for schedule in app.schedules.list()] == ["other"]
 
 
+@pytest.mark.slow
 def test_enqueue_form_accepts_a_date_as_the_delay(app: App, open_site: TestClient):
     due = datetime.now(UTC).replace(microsecond=0) + timedelta(days=3)
     page = submit_form(open_site, "jobs.enqueue", task="mail.send", args='{"to": "ann"}', delay=due.isoformat())

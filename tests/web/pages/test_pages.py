@@ -207,6 +207,7 @@ def test_token_limited_to_the_jobs_scope_can_open_the_job_list_but_not_the_dead_
     assert site.get(f"{BASE}/dead").status_code == 403
 
 
+@pytest.mark.slow
 def test_second_page_of_the_job_list_starts_right_after_the_last_row_of_the_first(open_site: TestClient, app: App):
     ids = [str(app.enqueue_by_name("mail.send", {"to": str(n)}).id) for n in range(60)]
     first = open_site.get(f"{BASE}/jobs?q=queue:email").text
@@ -392,6 +393,7 @@ def test_group_of_dead_letters_with_similar_errors_can_be_retried_in_one_action(
     assert open_site.get(f"{BASE}/dead").text.count('name="causes"') == 0
 
 
+@pytest.mark.slow
 def test_muting_an_error_moves_it_to_the_page_of_muted_errors(open_site: TestClient, app: App, dead: str):
     (key,) = re.findall(r'name="causes" value="([^"]+)"', open_site.get(f"{BASE}/dead").text)
     assert (
@@ -469,6 +471,7 @@ def test_theme_is_remembered_and_invalid_theme_is_ignored(open_site: TestClient)
     assert '<html lang="en">' in open_site.get(BASE).text
 
 
+@pytest.mark.slow
 def test_every_auto_updating_section_of_a_page_exists_as_a_block_in_its_template():
     for one in ALL_PAGES:
         assert set(one.blocks) <= set(templates().get_template(one.template).blocks), one.name

@@ -11,7 +11,6 @@ from tests.store.conftest import *  # noqa: F403  the store fixtures
 from tests.web.remote.test_turns import Site
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize("engine", ["file", "postgres"])
 @pytest.mark.parametrize(("settings", "kept"), [({}, 1), ({"keep_dead": "1d"}, 1), ({"keep_finished": "7d"}, 0)])
 def test_web_server_deletes_old_finished_jobs_only_if_a_retention_period_is_set_explicitly(

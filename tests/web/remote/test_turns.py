@@ -162,6 +162,7 @@ def test_job_that_fails_on_a_remote_worker_is_retried_even_when_no_python_worker
     assert job.attempts[-1].stack == "at resize.js:1"
 
 
+@pytest.mark.slow
 def test_malformed_result_or_error_for_one_job_does_not_affect_other_jobs_in_the_same_request(site: Site):
     cases = [
         ({"result": "fine"}, "succeeded", 0),
@@ -292,6 +293,7 @@ def test_long_polling_worker_receives_a_job_as_soon_as_it_is_enqueued(site: Site
     assert (answer["answers"], answer["jobs"][0]["job"]) == (["accepted"], str(job.id))
 
 
+@pytest.mark.slow
 def test_worker_token_is_limited_to_its_queues(site: Site):
     def use(role: Role, *scopes: str) -> None:
         site.headers = {"authorization": f"Bearer {make_token(site.store, 'w', role, 'ann', scopes=scopes).text}"}
@@ -451,6 +453,7 @@ def test_requeuing_or_snoozing_a_job_does_not_open_the_circuit_breaker(site: Sit
     assert "b" in [job["args"]["path"] for job in site.take(session)]
 
 
+@pytest.mark.slow
 def test_circuit_breaker_blocks_only_its_own_queue_until_a_trial_job_succeeds(site: Site):
     site.app.queue("images", breaker=Breaker(failures=1, cool="30s"))
     site.app.enqueue_many([site.resize.call(path) for path in "abcd"])

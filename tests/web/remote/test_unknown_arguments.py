@@ -95,6 +95,7 @@ def test_result_with_extra_keys_is_unchecked_in_a_chain(site: Site):
     assert got["unchecked"] == ["users[1].extra"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_deployed", [True, False])
 def test_server_delivers_a_job_with_another_field_only_if_that_code_is_gone(site: Site, was_deployed: bool):
     @dataclass

@@ -130,6 +130,7 @@ def test_remote_job_that_exceeds_its_timeout_and_grace_period_frees_its_worker_s
     assert waiting.result(1) == "c"
 
 
+@pytest.mark.slow
 def test_running_remote_worker_gets_jobs_of_a_task_that_is_added_to_the_server_later(client: Client):
     app = client.site.app
     client.cursor, newer = "", {"tasks": ["resize", "crop"]}

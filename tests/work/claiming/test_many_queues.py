@@ -108,6 +108,7 @@ def test_cost_of_finding_a_job_stays_low_with_a_thousand_different_priorities() 
     assert [rank for _, rank in ready.served[:50]] == list(range(-999, -949))
 
 
+@pytest.mark.slow
 def test_many_empty_queues_do_not_delay_a_job_in_a_new_queue() -> None:
     ready = Ready(Lanes({}, ["default"]))
     for n in range(1000):
@@ -189,6 +190,7 @@ def test_blocked_queue_is_served_again_once_unblocked() -> None:
     assert "tenant-3" in {queue for queue, _ in ready.served[before:]}
 
 
+@pytest.mark.slow
 def test_worker_finishes_the_jobs_of_a_very_large_number_of_queues(any_sandbox: Sandbox) -> None:
     count = 3 * MAX_LANES
     tasks.app.enqueue_many(tasks.add.options(queue=f"q{n}").call(n, 1) for n in range(count))

@@ -104,6 +104,7 @@ def test_lightly_loaded_worker_saves_each_job_result_immediately():
     assert not any(run_job(consumer, n, n * LINGER_US) for n in range(1, 20))
 
 
+@pytest.mark.slow
 def test_worker_rarely_delays_saving_results_when_jobs_arrive_one_by_one():
     consumer = notified_consumer()
     now = delayed = 0

@@ -11,6 +11,7 @@ from relet.testing import Harness
 from tests.codec.test_roundtrip import Draft, Login, Taxed
 
 
+@pytest.mark.slow
 def test_event_value_that_would_change_in_serialization_is_rejected(app: App, t: Harness) -> None:
     @app.task(name="review")
     def review(flow: Flow) -> Draft:

@@ -85,6 +85,7 @@ def test_worker_shutdowns_do_not_shorten_the_wait(app: App, t: Harness) -> None:
     assert_dies_after_an_hour(app, t, job.id)
 
 
+@pytest.mark.slow
 def test_wait_in_an_earlier_deploy_does_not_shorten_the_wait(app: App, t: Harness) -> None:
     def old(flow: Flow) -> None: ...
 

@@ -20,6 +20,7 @@ def limit(bed: Bed, kind: str, rate: str, concurrency: int | None = None) -> dic
     return {"queue": "limited", "limits": limits}
 
 
+@pytest.mark.slow
 @limited_by
 @pytest.mark.parametrize("concurrency", [None, 1])
 def test_resuming_flow_is_not_held_back_by_the_rate_limit_that_delays_new_jobs(

@@ -78,6 +78,7 @@ def test_dry_run_of_rewinding_a_flow_only_lists_the_steps_to_rerun(app: App, t: 
     assert (job.state, bed.rows("select * from relet.step")) == ("dead", before)
 
 
+@pytest.mark.slow
 def test_retry_cannot_repeat_a_finished_step_that_has_an_undo_action(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())
@@ -113,6 +114,7 @@ def test_retry_from_an_earlier_step_is_refused_while_a_child_job_is_unfinished(a
         app.dead.retry_from(job.id, "order")
 
 
+@pytest.mark.slow
 def test_retry_from_an_earlier_step_is_refused_while_a_child_flow_is_being_undone(app: App, t: Harness):
     shop = Shop(app)
     shop.breaks(ship=NameError())

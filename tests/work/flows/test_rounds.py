@@ -81,6 +81,7 @@ def test_retry_of_an_undone_flow_ignores_events_sent_before_the_retry(app: App, 
     assert row(app, job).state == "dead"
 
 
+@pytest.mark.slow
 def test_flow_cannot_be_deleted_until_its_latest_run_is_undone(app: App, t: Harness, bed: Bed, payments: Payments):
     """The flow was undone once already, but was then retried and failed again."""
     job, store = undone_flow(t, payments), bed.open()

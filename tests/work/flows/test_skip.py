@@ -97,6 +97,7 @@ def test_running_flow_wakes_up_when_an_operator_skips_its_sleep(app: App, t: Har
     assert job.state == "succeeded"
 
 
+@pytest.mark.slow
 @postgres_in_ci
 def test_flow_survives_a_crash_while_an_operator_skips_its_waiting_steps(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch

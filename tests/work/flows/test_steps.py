@@ -253,6 +253,7 @@ def test_step_timeout_is_enforced(app: App, t: Harness, kind: str, step: str):
     )
 
 
+@pytest.mark.slow
 @one_engine
 def test_flow_api_misuse_fails_with_helpful_message(app: App, t: Harness):
     queued, plain = app.task(name="q", queue="mail")(pair), app.task(name="p")(pair)

@@ -181,6 +181,7 @@ def test_undo_job_inherits_the_tags_of_its_flow(app: App, t: Harness, shop: Shop
     assert seen[1:3] == [("pays.undo", "default", "acme"), ("void", "billing", None)]
 
 
+@pytest.mark.slow
 @postgres_in_ci
 def test_flow_cannot_be_undone_when_the_outcome_of_a_remote_step_is_unknown(app: App, t: Harness):
     """The task is not run locally to find out."""

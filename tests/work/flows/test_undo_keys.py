@@ -237,6 +237,7 @@ def test_undoing_a_cancelled_flow_does_not_deadlock_with_a_new_flow(app: App, t:
     assert sites.effects == ["create old", "create new", "delete old"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", ["unique", "order"])
 def test_new_flow_waits_until_the_nested_flows_of_the_cancelled_one_are_undone(app: App, t: Harness, keys: str):
     sites = Sites(app)

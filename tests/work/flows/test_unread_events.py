@@ -187,6 +187,7 @@ def test_merged_enqueues_get_their_runs_while_events_are_unread(
     assert results(app) == expected
 
 
+@pytest.mark.slow
 def test_async_flow_that_leaves_its_loop_gets_a_rerun_once_the_queue_is_open(app: App, t: Harness):
     @app.task(unique="chat", rerun=True)
     async def chat(flow: AsyncFlow) -> str | None:

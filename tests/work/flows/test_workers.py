@@ -115,6 +115,7 @@ def test_flow_receives_an_event_in_one_parallel_branch_while_a_step_is_running_i
         assert (job.result(60), row(app, job).epoch) == (True, 1)
 
 
+@pytest.mark.slow
 @on_sqlite
 def test_worker_that_is_shutting_down_finishes_the_current_step_and_then_requeues_the_flow(app: App):
     @app.task

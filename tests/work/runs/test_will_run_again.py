@@ -13,6 +13,7 @@ from tests.work import tasks
 from tests.work.conftest import Sandbox
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deploy", [False, True], ids=["cancel", "deploy"])
 @pytest.mark.parametrize(
     "task",

@@ -74,6 +74,7 @@ def test_worker_reports_drain_requested_by_operator(sandbox: Sandbox) -> None:
         until(lambda: worker.reports[-1].asked == "drain")
 
 
+@pytest.mark.slow
 def test_stop_command_from_the_supervisor_requeues_running_jobs(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         worker = workers.worker()

@@ -60,7 +60,6 @@ def sender(request: pytest.FixtureRequest, receiver: Receiver, tmp_path: Any) ->
         yield Sender(harness, store, receiver)
 
 
-@pytest.mark.quick_sample(3)
 @pytest.mark.parametrize(
     ("code", "header", "second"),
     [
