@@ -2,15 +2,17 @@
 
 import asyncio
 import functools
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 import django
 import pymysql
 from django.conf import settings
 from django.db import connection, transaction
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Column, MetaData, NullPool, String, Table, create_engine, make_url, text
-from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
+from sqlalchemy.orm import scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from relet.contrib.django.atomic import Database as DjangoDatabase
@@ -157,14 +159,19 @@ class DjangoShop(Shop):
 
 class SqlalchemyShop(Shop):
     request_session = None
+    scoped = None
 
     def _database(self):
         self.engine = create_engine(with_driver(self.url))
         self.sessions = sessionmaker(self.engine)
-        return Database(self.app, self.sessions)
+        self.scoped = self._scope()
+        return Database(self.app, self.scoped or self.sessions)
+
+    def _scope(self):
+        return None
 
     def execute(self, statement):
-        self.wait((self.request_session or self.db.session).execute(text(statement)))
+        self.wait((self.request_session or self.scoped or self.db.session).execute(text(statement)))
 
     def wait(self, result):
         return result
@@ -189,7 +196,8 @@ class AsyncShop(SqlalchemyShop):
     def _database(self):
         self.engine = create_async_engine(with_driver(self.url, ASYNC_DRIVERS), poolclass=NullPool)
         self.sessions = async_sessionmaker(self.engine)
-        return Database(self.app, self.sessions)
+        self.scoped = self._scope()
+        return Database(self.app, self.scoped or self.sessions)
 
     def wait(self, result):
         return await_only(result)
@@ -217,4 +225,40 @@ class AsyncShop(SqlalchemyShop):
         asyncio.run(greenlet_spawn(function))
 
 
+class ScopedShop(SqlalchemyShop):
+    def _scope(self):
+        return scoped_session(self.sessions)
+
+
+class AsyncScopedShop(AsyncShop):
+    def _scope(self):
+        return async_scoped_session(self.sessions, asyncio.current_task)
+
+
+class FlaskShop(SqlalchemyShop):
+    opens_context = True
+
+    def _database(self):
+        self.extension = SQLAlchemy(engine_options={"poolclass": NullPool})
+        self.scoped = self.extension.session
+        database = Database(self.app, self.scoped)  # As with a factory, the application does not exist yet.
+        self.site = self.create_site()
+        with self.site.app_context():
+            self.engine = self.extension.engine
+
+        @self.app.around_run
+        def application_context():
+            with self.site.app_context() if self.opens_context else nullcontext():
+                yield
+
+        return database
+
+    def create_site(self):
+        site = Flask(__name__)
+        site.config["SQLALCHEMY_DATABASE_URI"] = with_driver(self.url)
+        self.extension.init_app(site)
+        return site
+
+
 ORMS = {"django": DjangoShop, "sqlalchemy": SqlalchemyShop, "async": AsyncShop}
+SCOPED_ORMS = {"scoped": ScopedShop, "async_scoped": AsyncScopedShop, "flask": FlaskShop}

@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 from sqlalchemy import create_engine, event, text
@@ -66,6 +66,49 @@ def test_commit_of_another_session_is_refused_and_leaves_nothing_in_the_pool(sho
     assert shop.entries() == ["later"]
 
 
+@pytest.mark.parametrize(
+    ("statement", "state"), [("insert into entry values ('x')", "dead"), ("select 1", "succeeded")]
+)
+def test_swallowed_refusal_fails_the_run_only_if_writes_were_lost(shop, t, statement, state):
+    @shop.task()
+    def bill() -> None:
+        other = shop.sessions()
+        if shop.url.startswith("sqlite"):
+            shop.wait(other.execute(text("pragma busy_timeout = 0")))
+        with suppress(Exception):
+            shop.wait(other.execute(text(statement)))
+            shop.wait(other.commit())
+        shop.wait(other.close())
+
+    @shop.task(retry=1)
+    def pay() -> None:
+        shop.write("payment")
+        with suppress(Exception):
+            shop.call(bill)
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert (job.state, shop.entries()) == (state, ["payment"] if state == "succeeded" else [])
+
+
+def test_swallowed_refusal_fails_the_run_if_a_select_has_written(orm, app, t, pg_url):
+    with closing(orm(app, pg_url)) as shop:
+
+        @shop.task(retry=1)
+        def pay() -> None:
+            other = shop.sessions()
+            shop.wait(other.execute(text("with new as (insert into entry values ('x')) select 1")))
+            with suppress(UsageError):
+                shop.wait(other.commit())
+            shop.wait(other.close())
+
+        pay.enqueue()
+        t.run_until_idle()
+
+    assert "committed another session" in t.result(pay).error
+
+
 def test_listener_of_after_commit_can_enqueue_in_an_atomic_task(one_shop, t):
     shop = one_shop
     event.listen(shop.sessions, "after_commit", lambda session: session.info.pop("hook", int)())
@@ -95,7 +138,7 @@ def test_enqueue_after_the_last_commit_is_warned_of_if_closing_discards_it(one_s
         getattr(session, ending)()
     one_shop.request(one_shop.ship.enqueue, commits=False)
 
-    assert caplog.text.count("after that session's last commit") == (ending == "close")
+    assert caplog.text.count("after that session's last commit") == (ending != "commit")
 
 
 def test_commit_without_an_answer_uses_no_attempt_and_is_undone_with_its_flow(one_shop, t):

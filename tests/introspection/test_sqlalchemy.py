@@ -1,9 +1,21 @@
 """Check what Relet assumes about the internals of SQLAlchemy."""
 
+import pytest
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import MetaData, NullPool, Table, create_engine, event
+from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Session
 
-from relet.introspection.sqlalchemy import binds_of, engine_isolation_level, pool_limit, with_own_pool
+from relet.introspection.sqlalchemy import (
+    as_if_flushing,
+    autobegin,
+    binds_of,
+    engine_isolation_level,
+    flask_engine,
+    pool_limit,
+    with_own_pool,
+)
 
 
 def test_binds_of_a_session_are_listed_once():
@@ -38,3 +50,31 @@ def test_engine_with_its_own_pool_connects_as_the_original_does(tmp_path):
     own.dispose()
 
     assert pragmas == [7000, 1]
+
+
+def test_session_begins_as_a_statement_would_begin_it():
+    session = Session()
+    autobegin(session)
+
+    assert session.get_transaction().origin.name == "AUTOBEGIN"
+
+
+def test_session_is_flushing_only_in_the_block():
+    session = Session()
+
+    with as_if_flushing(session), pytest.raises(InvalidRequestError, match="already flushing"):
+        session.flush()
+    session.flush()
+
+
+def test_flasks_engine_is_that_of_the_current_or_else_the_newest_application():
+    extension = SQLAlchemy()
+    assert flask_engine(extension) is None
+    sites = [Flask("first"), Flask("second")]
+    for site in sites:
+        site.config["SQLALCHEMY_DATABASE_URI"] = f"postgresql+psycopg:///{site.name}"
+        extension.init_app(site)
+
+    with sites[0].app_context():
+        assert flask_engine(extension).url.database == "first"
+    assert flask_engine(extension).url.database == "second"

@@ -36,7 +36,7 @@ class BoundTransaction:
     is therefore set at the end of the block, so that such code stops using the transaction.
     """
 
-    __slots__ = ("_pid", "over", "own", "tx")
+    __slots__ = ("_pid", "has_failed", "over", "own", "tx")
 
     def __init__(self, tx: object | None, *, own: bool = False) -> None:
         self.tx = tx
@@ -46,6 +46,8 @@ class BoundTransaction:
         A transaction that Relet opened is on the app's own connection, so enqueues join it without a `tx` argument.
         """
         self.over = False
+        self.has_failed = False
+        """Whether an exception has ended the block."""
         self._pid = os.getpid()
 
     @property
@@ -71,6 +73,9 @@ def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]
     token = binding.set(new)
     try:
         yield
+    except BaseException:
+        new.has_failed = True
+        raise
     finally:
         new.over = True
         try:

@@ -46,7 +46,11 @@ class EventMixin(EnqueueMixin):
         """
         new = self._build_event(event, value, by, idempotency_key)
         tx = self._resolve_transaction(tx)
-        return self._write_event(new) if tx is None else self._transaction_writer.emit(tx, new)
+        if tx is None:
+            return self._write_event(new)
+        waiting = self._transaction_writer.emit(tx, new)
+        self._warn_if_discarded(tx, ["an event"])
+        return waiting
 
     async def aemit(
         self,
@@ -64,7 +68,9 @@ class EventMixin(EnqueueMixin):
         tx = self._resolve_transaction(tx)
         if tx is None:
             return await self._threads.run(lambda: self._write_event(new))
-        return await self._transaction_writer.aemit(tx, new)
+        waiting = await self._transaction_writer.aemit(tx, new)
+        self._warn_if_discarded(tx, ["an event"])
+        return waiting
 
     def _build_event(self, event: str, value: object, by: str, key: str | int | UUID | None) -> NewEvent:
         name = checked_name(event, "The name of an event")

@@ -132,13 +132,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             build_job_by_name(task, name, arguments, given, make_id, self._hash_key, self.settings.max_payload_bytes)
         ]
         tx = self._resolve_transaction(given.get("tx"))
-        ((stored_id, created),) = self._follow_rollback(given.get("tx"), self._write_jobs(jobs, tx))
+        ((stored_id, created),) = self._follow_rollback(given.get("tx"), jobs, self._write_jobs(jobs, tx))
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
 
     def _enqueue_built_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
         """Enqueue jobs that are already built, in one transaction. This implements `app.jobs.again`."""
         tx = self._resolve_transaction(None)
-        answers = self._follow_rollback(None, self._write_jobs(list(jobs), tx))
+        answers = self._follow_rollback(None, jobs, self._write_jobs(list(jobs), tx))
         return [
             Job(self, stored_id, self.tasks.get(job.task), created, self._is_in_transaction(tx))
             for job, (stored_id, created) in zip(jobs, answers, strict=True)
@@ -173,6 +173,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         UsageError. FastAPI runs such a dependency in another thread, so your request handler would not see the
         transaction.
         """
+        if kind_of(tx).startswith("sqlalchemy"):
+            from relet.store.external_tx.sqlalchemy_discarded_jobs import watch_sessions
+
+            watch_sessions()
         return bind_transaction(self._binding, BoundTransaction(tx))
 
     def transaction(self) -> AppTransaction:
@@ -206,7 +210,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         jobs = self._build_jobs(calls, batch, callbacks)
         tx = self._resolve_transaction(given_tx)
         answers = self._write_jobs(jobs, tx, (batch,) if batch else ())
-        return self._make_job_handles(calls, self._follow_rollback(given_tx, answers), tx)
+        return self._make_job_handles(calls, self._follow_rollback(given_tx, jobs, answers), tx)
 
     async def _aenqueue_calls(
         self,
@@ -220,7 +224,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         jobs = self._build_jobs(calls, batch, callbacks)
         tx = self._resolve_transaction(given_tx)
         answers = await self._awrite_jobs(jobs, tx, (batch,) if batch else ())
-        return self._make_job_handles(calls, self._follow_rollback(given_tx, answers), tx)
+        return self._make_job_handles(calls, self._follow_rollback(given_tx, jobs, answers), tx)
 
     def _build_jobs(self, calls: Sequence[Call[Any]], batch: NewBatch | None, callbacks: Callbacks) -> list[NewJob]:
         """Build the job for each task call, without writing anything.
@@ -376,20 +380,33 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             self._when_enqueued()
         return answers
 
-    def _follow_rollback(self, given_tx: object | None, answers: list[Enqueued]) -> list[Enqueued]:
-        """With a test database, delete the new jobs if the caller's SQLAlchemy transaction rolls back. Return `answers`."""
-        if not self._uses_override_store:
-            return answers
+    def _follow_rollback(
+        self, given_tx: object | None, jobs: Sequence[NewJob], answers: list[Enqueued]
+    ) -> list[Enqueued]:
+        """Prepare for a rollback of the caller's SQLAlchemy transaction, and return `answers`.
+
+        With a test database, that rollback has to delete the new jobs.
+        """
         binding = self._binding.get()
         tx = binding.tx if given_tx is None and binding is not None and binding.is_active else given_tx
-        if kind_of(tx).startswith("sqlalchemy"):
+        if tx is None:
+            return answers
+        if self._uses_override_store and kind_of(tx).startswith("sqlalchemy"):
             from relet.store.external_tx.sqlalchemy_rollbacks import when_rolled_back
 
             when_rolled_back(tx, self._undo_of(answers))
             # The session of an atomic task commits only to a savepoint.
-            if (atomic := atomic_transaction()) is not None and atomic.session is not None:
+            if (atomic := atomic_transaction()) is not None and kind_of(atomic.connection) == "sqlalchemy":
                 when_rolled_back(atomic.connection, self._undo_of(answers))
+        self._warn_if_discarded(tx, (f"a job of {job.task}" for job in jobs))
         return answers
+
+    def _warn_if_discarded(self, tx: object, subjects: Iterable[str]) -> None:
+        """Arrange a warning in case a SQLAlchemy session discards these new jobs or events by accident."""
+        if kind_of(tx).startswith("sqlalchemy"):
+            from relet.store.external_tx.sqlalchemy_discarded_jobs import note_enqueue
+
+            note_enqueue(tx, subjects, self._binding.get())
 
     def _make_job_handles(
         self, calls: Sequence[Call[R]], answers: Sequence[Enqueued], tx: object | None

@@ -1,7 +1,9 @@
-"""Read the settings of SQLAlchemy's sessions and engines that have no public API."""
+"""Reach the parts of SQLAlchemy's sessions and engines that have no public API."""
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -37,3 +39,31 @@ def with_own_pool(engine: Engine) -> Engine:
     from sqlalchemy import Engine
 
     return Engine(engine.pool.recreate(), engine.dialect, engine.url, hide_parameters=True)
+
+
+def autobegin(session: Session) -> None:
+    """Begin the session's transaction as a statement would, but without connecting."""
+    session._autobegin_t()
+
+
+@contextmanager
+def as_if_flushing(session: Session) -> Generator[None]:
+    """Make a session that routes its statements choose its engine for writes.
+
+    SQLAlchemy's documented recipe for `get_bind` tells reads from writes by this attribute.
+    """
+    was_flushing = session._flushing
+    session._flushing = True
+    try:
+        yield
+    finally:
+        session._flushing = was_flushing
+
+
+def flask_engine(extension: Any) -> Engine | None:
+    """Return Flask-SQLAlchemy's default engine. Outside an application context, return that of the newest application."""
+    try:
+        return extension.engines.get(None)
+    except RuntimeError:
+        of_each_application = list(extension._app_engines.values())
+        return of_each_application[-1].get(None) if of_each_application else None

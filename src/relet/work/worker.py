@@ -41,6 +41,7 @@ from relet.store.port.values import SessionInfo, SessionStats
 from relet.work.burst import Burst, BurstMonitor, BurstParts
 from relet.work.claiming.config import lease_process_config, refuse_too_few_connections, session_info, worker_config
 from relet.work.claiming.consumer import Consumer
+from relet.work.cleanup.libraries import protect_async_engines
 from relet.work.consumer_thread import ConsumerThread
 from relet.work.context_manager import WorkerContextManager
 from relet.work.executors.event_loop import LoopExecutor
@@ -219,6 +220,7 @@ class Worker(WorkerContextManager):
         self._runner = runner = Runner(
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us
         )
+        protect_async_engines()
         self._loop = LoopExecutor(runner)
         self._threads = ThreadPool(runner, settings.slots)
         self._process_pool = ProcessPool(runner, settings, app.tasks, clock, emit, keeps_warm=self._burst is None)

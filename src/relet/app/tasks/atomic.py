@@ -226,7 +226,7 @@ def _call_directly(app: AtomicApp, database: ApplicationDatabase, call: Callable
         )
     binding = app._binding.get()
     with (
-        closing(database.begin(binding.tx if binding and binding.is_active else None)) as transaction,
+        closing(database.begin_direct_call(binding.tx if binding and binding.is_active else None)) as transaction,
         _entered(app, transaction),
     ):
         value = call()

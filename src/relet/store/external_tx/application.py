@@ -106,6 +106,10 @@ class ApplicationDatabase(ABC):
     def begin(self, bound: object | None) -> AtomicTransaction:
         """Begin a transaction, or a savepoint in the caller's. `bound` is the transaction of `app.bind`, if any."""
 
+    def begin_direct_call(self, bound: object | None) -> AtomicTransaction:
+        """Begin the transaction of a task that is called as a function, and not as a job."""
+        return self.begin(bound)
+
     @abstractmethod
     def sql_in(self, tx: object) -> Sql | None:
         """Return the connection of `tx`, or None if `tx` is not a transaction of this ORM on this database.

@@ -10,7 +10,7 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import Connection, event, text
+from sqlalchemy import Connection, event
 from sqlalchemy.exc import SQLAlchemyError, UnboundExecutionError
 from sqlalchemy.orm import Session, scoped_session
 
@@ -20,11 +20,12 @@ from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, OUTBOX_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
+from relet.store.external_tx.sqlalchemy_writes import own_statement
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
 _PENDING = "relet_after_commit"
 """The key in `Session.info` of the statements that run after the session's commit."""
-_text = cache(text)
+_text = cache(own_statement)
 
 
 def adapt(

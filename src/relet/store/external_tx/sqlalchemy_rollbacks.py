@@ -10,17 +10,18 @@ from typing import Any
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction
 
+from relet.introspection.sqlalchemy import autobegin
 from relet.store.external_tx.rollbacks import Undo
+from relet.store.external_tx.sqlalchemy_sessions import blocking
 
 _ATTRIBUTE = "relet_rollbacks"
 
 
 def when_rolled_back(tx: Any, undo: Undo) -> None:
     """Call `undo` unless the current transaction of this session or connection commits. It may be scoped or async."""
-    unscoped: Any = tx() if callable(tx) else tx
-    target = getattr(unscoped, "sync_session", None) or getattr(unscoped, "sync_connection", None) or unscoped
-    if not target.in_transaction():
-        target.begin()  # A real enqueue would begin it too.
+    target = blocking(tx)
+    if not target.in_transaction():  # A real enqueue would begin it too.
+        autobegin(target) if isinstance(target, Session) else target.begin()
     if not hasattr(target, _ATTRIBUTE):
         setattr(
             target, _ATTRIBUTE, _watch_session(target) if isinstance(target, Session) else _watch_connection(target)

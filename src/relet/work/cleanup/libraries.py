@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncGenerator, Generator
 from contextlib import nullcontext, suppress
+from threading import Thread
 from typing import TYPE_CHECKING
 
 from relet.app.tasks.hooks import Hook
@@ -15,6 +16,7 @@ from relet.integrations import Integration
 from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django
 
 if TYPE_CHECKING:
+    from relet.work.cleanup.sqlalchemy_pools import LoopPools
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
 _NO_SESSIONS = nullcontext()
@@ -23,6 +25,12 @@ _SESSION_CLEANUP = Integration(
     requires="SQLAlchemy 1.4 or newer",
     uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy_sessions:SessionTracker"),
 )
+
+
+class TaskThread(Thread):
+    """A worker's thread that runs tasks. Its event loop, if it has one, shares no SQLAlchemy connection with another."""
+
+    pools: LoopPools | None = None
 
 
 class RunLibraries:
@@ -81,6 +89,14 @@ def close_thread_connections() -> None:
 
 # The functions below import their dependencies lazily.
 # Before the first job runs, the application may still be in the middle of importing Django or SQLAlchemy.
+def protect_async_engines() -> None:
+    """Keep the loops of `TaskThread`s from sharing SQLAlchemy's connections, if that library is loaded."""
+    if has_sqlalchemy() and _SESSION_CLEANUP.fits():
+        from relet.work.cleanup.sqlalchemy_pools import separate_pools
+
+        separate_pools()
+
+
 def session_cleanup() -> SessionTracker | nullcontext[None]:
     """Return a sync or async context manager that rolls back the SQLAlchemy sessions that a job or a step leaves open.
 
@@ -90,6 +106,7 @@ def session_cleanup() -> SessionTracker | nullcontext[None]:
         return _NO_SESSIONS
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
+    protect_async_engines()  # The application may have imported SQLAlchemy after the worker's start.
     return SessionTracker()
 
 

@@ -20,6 +20,7 @@ from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.current import RUNNING
+from relet.work.cleanup.libraries import TaskThread
 from relet.work.runs.continuous import run_passes_on_loop
 from relet.work.runs.run import Run
 
@@ -63,7 +64,7 @@ class LoopExecutor:
     def _open(self) -> asyncio.AbstractEventLoop:
         self._loop = loop = new_loop()
         self._closed = Event()
-        self._thread = Thread(target=_serve, args=(loop, self._closed), name="relet-loop", daemon=True)
+        self._thread = TaskThread(target=_serve, args=(loop, self._closed), name="relet-loop", daemon=True)
         self._thread.start()
         return loop
 

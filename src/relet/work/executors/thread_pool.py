@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 from relet.app.tasks.awaitables import set_result_awaiter
 from relet.context.context import enter
-from relet.work.cleanup.libraries import close_thread_connections, has_sqlalchemy
+from relet.work.cleanup.libraries import TaskThread, close_thread_connections, has_sqlalchemy
 from relet.work.runs.continuous import run_passes
 from relet.work.runs.run import Run
 
@@ -75,7 +75,7 @@ class ThreadPool:
     def _grow(self, max_threads: int) -> None:
         for _ in range(min(max_threads, len(self._unfinished)) - len(self._threads)):
             self._started_count += 1
-            thread = Thread(target=self._serve, name=f"relet-thread-{self._started_count}", daemon=True)
+            thread = TaskThread(target=self._serve, name=f"relet-thread-{self._started_count}", daemon=True)
             self._threads.add(thread)
             thread.start()
 
@@ -105,7 +105,7 @@ class ThreadPool:
             gc.collect()  # The old thread's sessions hold their locks until they are collected.
             self._serve()
 
-        new = Thread(target=take_over, name=old.name, daemon=True)
+        new = TaskThread(target=take_over, name=old.name, daemon=True)
         new.start()
         self._threads.add(new)
         self._threads.discard(old)

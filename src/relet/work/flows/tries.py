@@ -35,7 +35,7 @@ from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate
-from relet.work.cleanup.libraries import close_thread_connections, session_cleanup
+from relet.work.cleanup.libraries import TaskThread, close_thread_connections, session_cleanup
 from relet.work.flows.journal import Journal
 from relet.work.flows.prepare import StepWork, own_arguments
 from relet.work.runs.run import Run, RunStop
@@ -142,7 +142,7 @@ class StepTry(Run):
             finally:
                 close_thread_connections()
 
-        Thread(target=copy_context().run, args=(serve,), name="relet-step", daemon=True).start()
+        TaskThread(target=copy_context().run, args=(serve,), name="relet-step", daemon=True).start()
         return outcome
 
     async def call_on_loop(self) -> Outcome:

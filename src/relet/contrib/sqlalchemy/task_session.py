@@ -1,0 +1,100 @@
+"""Make a session of the application's own class write in an atomic task's transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from functools import lru_cache, partial
+from typing import Any
+
+from sqlalchemy import Connection
+
+from relet.introspection.sqlalchemy import as_if_flushing
+from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
+from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun, is_flask_session
+
+
+@contextmanager
+def task_session(sessions: Any, connection: Connection, *, is_async: bool) -> Generator[Any]:
+    """Open a session whose transactions are savepoints on this connection. An async one needs SQLAlchemy's greenlet."""
+    session = sessions(
+        bind=_async_proxy(connection) if is_async else connection, join_transaction_mode="create_savepoint"
+    )
+    inner = blocking(session)
+    jobs_of(inner).is_atomic = True
+    # `with` looks its methods up in the class, so attributes of the instance would not do.
+    usual_class = inner.__class__
+    inner.__class__ = _blocking_subclass(usual_class)
+    inner.relet_connection = connection
+    if is_async:
+        session.__class__ = _async_subclass(session.__class__)
+    try:
+        yield session
+    finally:
+        inner.__class__ = usual_class
+        inner.close()
+
+
+@lru_cache(16)
+def _blocking_subclass(base: Any) -> type:
+    class TaskSession(base):
+        def get_bind(self: Any, *args: Any, **kwargs: Any) -> Any:
+            """Use the task's connection in place of its engine, and also of a replica, which lacks the task's writes."""
+            with as_if_flushing(self):
+                return _choose_bind(self, partial(base.get_bind, self), *args, **kwargs)
+
+        def begin(self: Any, nested: bool = False) -> Any:
+            """Begin a transaction, even if an enqueue has begun one, or `close()` has left one open."""
+            if not nested and is_autobegun(self):
+                self.commit()
+            return base.begin(self, nested)
+
+        def close(self: Any) -> None:
+            """Keep what is pending, such as an enqueue after the last commit, unless a failed flush has undone it."""
+            if not self.is_active:
+                self.reset()
+
+        def __exit__(self: Any, kind: object, error: BaseException | None, traceback: object) -> Any:
+            if is_failure(error):
+                self.reset()
+            return base.__exit__(self, kind, error, traceback)
+
+    return TaskSession
+
+
+@lru_cache(16)
+def _async_subclass(base: Any) -> type:
+    class AsyncTaskSession(base):
+        async def __aexit__(self: Any, kind: object, error: BaseException | None, traceback: object) -> Any:
+            if is_failure(error):
+                await self.reset()
+            return await base.__aexit__(self, kind, error, traceback)
+
+    return AsyncTaskSession
+
+
+def _choose_bind(session: Any, choose: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    connection: Connection = session.relet_connection
+    engine = connection.engine
+    if is_flask_session(session):
+        try:
+            default = choose()
+        except RuntimeError:
+            if args or kwargs:
+                raise
+            return connection  # Outside an application context, the task cannot query, but it may still enqueue.
+        if default.engine.url == engine.url:  # The task may have created another application, with its own engine.
+            engine = default
+    chosen = choose(*args, **kwargs)
+    return connection if chosen is engine else chosen
+
+
+def is_failure(error: BaseException | None) -> bool:
+    """Return whether a block has failed. A generator that is closed early, as by `next(get_session())`, has not."""
+    return error is not None and not isinstance(error, GeneratorExit)
+
+
+def _async_proxy(connection: Connection) -> Any:
+    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+    return AsyncConnection(AsyncEngine(connection.engine), connection)

@@ -1,0 +1,141 @@
+"""Warn if a SQLAlchemy session discards a job or an event, apparently by accident.
+
+"Commit, then enqueue" is a habit from brokers. Through a session, such a job belongs to the next transaction, which may
+never commit. A job that is rolled back together with the rows before it is no accident.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from sqlalchemy import event
+from sqlalchemy.orm import Session, SessionTransaction
+
+from relet.logs import get_logger
+from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async, is_autobegun, is_flask_session
+from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows, watch_writes
+
+_LOG = get_logger("relet.enqueue")
+_ATTRIBUTE = "relet_jobs"
+
+
+class Block(Protocol):
+    """A block of `app.bind`."""
+
+    has_failed: bool
+
+
+@dataclass
+class _Enqueue:
+    subjects: Collection[str]
+    transaction: SessionTransaction
+    """The transaction or savepoint whose rollback would discard the jobs."""
+    follows_rows: bool
+    follows_commit: bool
+    warns_on_close: bool
+    block: Block | None
+
+
+@dataclass
+class SessionJobs:
+    """The uncommitted enqueues of one session."""
+
+    enqueues: list[_Enqueue] = field(default_factory=list[_Enqueue])
+    has_committed: bool = False
+    is_atomic: bool = False
+    """Whether this is an atomic task's session. It warns only if the task succeeds, as a retry would enqueue again."""
+    dropped: set[str] = field(default_factory=set[str])
+
+    def discard(self, transaction: SessionTransaction | None) -> list[_Enqueue]:
+        """Forget the enqueues of a transaction. Note those that followed a commit, and return the others."""
+        discarded: list[_Enqueue] = []
+        while self.enqueues and self.enqueues[-1].transaction is transaction:
+            discarded.append(self.enqueues.pop())
+        self.dropped.update(subject for each in discarded if each.follows_commit for subject in each.subjects)
+        if not self.is_atomic:
+            self.warn_of_dropped()
+        return [each for each in discarded if not each.follows_commit]
+
+    def warn_of_dropped(self) -> None:
+        """Warn of the discarded jobs that directly followed a commit."""
+        for subject in sorted(self.dropped):
+            _LOG.warning(
+                "%s was discarded, because it was enqueued in a SQLAlchemy session after that session's last commit, "
+                "and the session was then rolled back or closed. Enqueue before the commit, or commit again.",
+                subject,
+            )
+        self.dropped.clear()
+
+
+def jobs_of(session: Session) -> SessionJobs:
+    return vars(session).setdefault(_ATTRIBUTE, SessionJobs())
+
+
+def watch_sessions() -> None:
+    """Listen to all sessions. This may be repeated."""
+    if not event.contains(Session, "after_commit", _on_commit):
+        watch_writes()
+        event.listen(Session, "after_commit", _on_commit)
+        event.listen(Session, "after_rollback", _on_rollback)
+        event.listen(Session, "after_transaction_end", _on_end)
+
+
+def note_enqueue(tx: Any, subjects: Iterable[str], block: Block | None) -> None:
+    """Record that jobs or events were written through `tx`. Each subject is a phrase such as "a job of ship"."""
+    session = blocking(tx)
+    if not isinstance(session, Session) or (transaction := _innermost_transaction(session)) is None:
+        return
+    watch_sessions()
+    jobs = jobs_of(session)
+    previous = jobs.enqueues[-1] if jobs.enqueues else None
+    # Asking the session takes time in proportion to its pending objects, so a loop of enqueues asks only once.
+    has_rows = (previous is not None and previous.follows_rows) or has_uncommitted_rows(session)
+    follows_commit = (jobs.has_committed or jobs.is_atomic) and is_autobegun(session) and not has_rows
+    # These sessions are closed out of sight of the exception that ends a request, so only `app.bind` notices it.
+    may_hide_failure = block is None and (is_async(tx) or is_flask_session(session))
+    warns_on_close = not (jobs.is_atomic or (has_rows and may_hide_failure))
+    enqueue = _Enqueue(set(subjects), transaction, has_rows, follows_commit, warns_on_close, block)
+    if enqueue != previous:
+        jobs.enqueues.append(enqueue)
+
+
+def _innermost_transaction(session: Session) -> SessionTransaction | None:
+    return session.get_nested_transaction() or session.get_transaction()
+
+
+def _on_commit(session: Session) -> None:
+    if not session.in_nested_transaction():
+        jobs = jobs_of(session)
+        jobs.enqueues.clear()
+        jobs.has_committed = True
+
+
+def _on_rollback(session: Session) -> None:
+    jobs_of(session).discard(_innermost_transaction(session))
+
+
+def _on_end(session: Session, transaction: SessionTransaction) -> None:
+    jobs: SessionJobs | None = vars(session).get(_ATTRIBUTE)
+    if jobs is None or not jobs.enqueues:
+        return
+    if transaction.parent is None:
+        _warn_of_close(jobs.discard(transaction))
+        return
+    for enqueue in reversed(jobs.enqueues):
+        if enqueue.transaction is not transaction:
+            break
+        enqueue.transaction = _innermost_transaction(session) or transaction.parent
+
+
+def _warn_of_close(discarded: list[_Enqueue]) -> None:
+    if sys.exception() is not None or any(each.block and each.block.has_failed for each in discarded):
+        return
+    for subject in sorted({subject for each in discarded if each.warns_on_close for subject in each.subjects}):
+        _LOG.warning(
+            "%s was discarded, because the SQLAlchemy session in which it was enqueued was closed without a commit. "
+            "Call session.commit() after the enqueue, or session.rollback() to discard it on purpose.",
+            subject,
+        )

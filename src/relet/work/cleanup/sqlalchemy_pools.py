@@ -1,0 +1,103 @@
+"""Keep a worker's event loops from sharing SQLAlchemy's connections with another loop, such as a web server's.
+
+A connection of asyncpg belongs to the loop that opened it. On another loop, it can report commits that never happened.
+A worker's loop therefore uses an engine's pool only as long as no other loop does. From then on, it has a pool of its
+own. SQLAlchemy has no event before a connection is chosen and pinged, so this module wraps `Engine.raw_connection`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import AsyncGenerator
+from threading import current_thread
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from sqlalchemy.engine import Dialect, Engine
+from sqlalchemy.pool import Pool, QueuePool
+
+from relet.runtime.forksafe import ProcessLock
+from relet.work.cleanup.libraries import TaskThread
+
+LOOP_BOUND_DRIVERS = ("asyncpg", "aiomysql", "asyncmy")
+
+_LOCK = ProcessLock()
+_OWNERS: WeakKeyDictionary[Pool, LoopPools | None] = WeakKeyDictionary()
+"""The worker's loop that uses each engine's pool, or None if the application uses it."""
+
+
+class LoopPools:
+    """The pools of one event loop that runs tasks."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.own: dict[Dialect, Pool] = {}
+        """The pools that no engine holds. An engine shares its dialect only with its copies from `execution_options`."""
+        self.lifetime = self._close_with_loop()
+
+    def pool_for(self, engine: Engine, pool: QueuePool) -> Pool:
+        """Return the engine's pool if no other loop has used it, and otherwise one like it."""
+        if engine.dialect not in self.own:
+            has_connections = pool.checkedin() or pool.checkedout()
+            if _OWNERS.setdefault(pool, None if has_connections else self) is self:
+                return pool
+            self.own[engine.dialect] = pool.recreate()
+        return self.own[engine.dialect]
+
+    async def _close_with_loop(self) -> AsyncGenerator[None]:
+        """Close the connections when the loop shuts its async generators down, which `asyncio.run` also does."""
+        from sqlalchemy.util import greenlet_spawn
+
+        try:
+            yield
+        finally:
+            with _LOCK.here():
+                pools = {*self.own.values(), *(pool for pool, owner in _OWNERS.items() if owner is self)}
+                self.own.clear()
+            for pool in pools:
+                await greenlet_spawn(pool.dispose)
+
+
+def separate_pools() -> None:
+    """Let every engine choose its pool by the calling loop. This may be repeated."""
+    with _LOCK.here():
+        usual: Any = Engine.raw_connection
+        if hasattr(usual, "separates_pools"):
+            return
+
+        @functools.wraps(usual)
+        def raw_connection(self: Engine, *args: Any, **kwargs: Any) -> Any:
+            pool = _choose_pool(self) if getattr(self.dialect, "driver", "") in LOOP_BOUND_DRIVERS else None
+            return usual(self, *args, **kwargs) if pool is None else pool.connect()
+
+        vars(raw_connection)["separates_pools"] = True
+        Engine.raw_connection = raw_connection
+
+
+def _choose_pool(engine: Engine) -> Pool | None:
+    """Return the pool for a worker's loop. For any other caller, make the engine's pool safe to use, and return None."""
+    pools = _pools_of_this_loop()
+    with _LOCK.here():
+        pool = engine.pool
+        if not isinstance(pool, QueuePool):
+            return None
+        if pools is not None:
+            return pools.pool_for(engine, pool)
+        if (worker := _OWNERS.get(pool)) is not None:
+            worker.own[engine.dialect] = pool
+            engine.pool = pool.recreate()
+        _OWNERS[engine.pool] = None
+    return None
+
+
+def _pools_of_this_loop() -> LoopPools | None:
+    from sqlalchemy.util import await_only  # A blocking application may lack the package greenlet.
+
+    thread = current_thread()
+    if not isinstance(thread, TaskThread):
+        return None
+    if thread.pools is None or thread.pools.loop is not asyncio.get_running_loop():
+        thread.pools = LoopPools()
+        await_only(anext(thread.pools.lifetime))
+    return thread.pools
