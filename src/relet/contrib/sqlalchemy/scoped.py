@@ -100,6 +100,8 @@ class TaskScopes:
             self.session.rollback()
         elif is_autobegun(self.session):
             _commit_without_expiring(self.session)
+        if self._first is None and not self._opened:
+            self.session.expunge_all()  # No other scope uses these objects.
 
 
 def _commit_without_expiring(session: Session) -> None:
