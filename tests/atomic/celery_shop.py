@@ -78,3 +78,18 @@ def die_once_after_the_commit(run):
 
 if os.environ.get("SHOP_DIES"):
     link.run = die_once_after_the_commit(link.run)
+
+
+class DiesAfterSending(app.Task):
+    def __call__(self, *args, **kwargs):
+        return super().__call__(*args, **kwargs)
+
+    def on_success(self, *_):
+        die_once_after_the_commit(int)()
+
+
+@app.task(shared=False, name="paying", atomic=db, bind=True, base=DiesAfterSending)
+def paying(self):
+    write("payment")
+    if not self.request.retries:
+        raise self.retry(countdown=0)

@@ -6,7 +6,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from celery import chain
+from celery import chain, chord
 
 from relet import App
 from relet.contrib.celery import Celery
@@ -69,3 +69,17 @@ def test_attribute_means_nothing_in_an_app_without_a_database(app, caplog):
 
     assert (task(), task.acks_late) == (7, False)
     assert "is not atomic despite its attribute" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("worker", WORKERS)
+def test_linked_chord_runs_once_after_a_retry_and_a_kill(tasks, app, worker):
+    if worker == "celery":
+        tasks.folder.variables["CELERY_LOADER"] = "relet.contrib.celery:Loader"
+    note = tasks.note.si
+    with tasks.folder.running(*WORKERS[worker]):
+        tasks.paying.apply_async(link=chord([note("a"), note("b")], note("body")))
+        until(lambda: {job.state for job in app.jobs.list()} == {"succeeded"})
+
+    assert (tasks.folder.path / "died").exists()
+    assert tasks.shop.entries() == ["a", "b", "body", "payment"]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from relet.contrib.celery import Celery
 from relet.operations.doctor.examine import has_fixable_warning
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.waiting import until
@@ -78,6 +79,19 @@ def test_priorities_are_reported_only_where_they_crossed_queues(tmp_path, url, b
         shop.celery.conf.update(broker_url=broker, task_routes={"shop.add": {"queue": "mail", "priority": 0}})
 
         findings = [each for each in shop.celery.relet_adapter.findings() if PRIORITIES in each.found]
+
+    assert [each.level for each in findings] == ["warning"] * is_reported
+    assert not has_fixable_warning(findings)
+
+
+@pytest.mark.parametrize(("backend", "is_reported"), [("django-db", True), ("relet", False)])
+def test_backend_that_counts_a_repeated_member_twice_is_reported(url, backend, is_reported):
+    with Celery("shop", backend=backend, relet=url, set_as_current=False) as celery:
+
+        @celery.task(acks_late=True, shared=False)
+        def add(): ...
+
+        findings = [each for each in celery.relet_adapter.findings() if "chord's member" in each.found]
 
     assert [each.level for each in findings] == ["warning"] * is_reported
     assert not has_fixable_warning(findings)

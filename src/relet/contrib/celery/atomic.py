@@ -15,6 +15,7 @@ import msgspec
 
 from relet.app.tasks.atomic import ReceiptKey, call_atomically, checked_database, is_atomic_attribute
 from relet.app.tasks.awaitables import is_async
+from relet.contrib.celery.atomic_next_steps import NextSteps, give_links_stable_ids
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import has_backend
 from relet.contrib.celery.run import CURRENT_RUN, TaskCall
@@ -104,6 +105,9 @@ def _call(task: Any, function: Callable[[], Any]) -> Any:
         raise
     if isinstance(value, exceptions.Ignore):
         raise value
+    if run is not None:
+        give_links_stable_ids(task, run.call.claim.job_id)
+        run.call.next_steps = run.call.next_steps or NextSteps(run.call.claim.job_id)
     return value
 
 

@@ -31,6 +31,13 @@ def find_pitfalls(bridge: Bridge) -> Findings:
             "with ATOMIC_REQUESTS, a view cannot wait for its task, or send one in a failed or read-only transaction",
             "set relet_join_transaction = False for such a task, or for the application",
         )
+    if _uses_django_db_backend(bridge) and any(map(_may_repeat, tasks.values())):
+        yield warning(
+            CELERY_ADVICE_CHECK,
+            "the result backend django-db counts a chord's member twice if it runs again, as an atomic task or one with "
+            "acks_late can, and the chord's body may then never run",
+            'if you use chords, set result_backend = "relet"',
+        )
     if _orders_queues(bridge):
         yield warning(
             CELERY_ADVICE_CHECK,
@@ -46,6 +53,15 @@ def _joined_databases(bridge: Bridge) -> list[Mapping[str, Any]]:
     location = bridge.app._transaction_writer.location
     connections = sys.modules["django.db"].connections.all()
     return [each.settings_dict for each in connections if location.is_django(each.vendor, each.settings_dict)]
+
+
+def _uses_django_db_backend(bridge: Bridge) -> bool:
+    name = str(bridge.celery.backend_cls or bridge.celery.conf.result_backend)
+    return name.startswith("django-db") or ("django_celery_results" in name and "DatabaseBackend" in name)
+
+
+def _may_repeat(task: Any) -> bool:
+    return bool(task.acks_late or getattr(task, "atomic", False))
 
 
 def _locks(task: object) -> bool:

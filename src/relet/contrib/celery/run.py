@@ -9,6 +9,7 @@ from threading import current_thread, main_thread
 from typing import Any, NamedTuple, NoReturn
 
 from relet.context import Context
+from relet.contrib.celery.atomic_next_steps import NextSteps
 from relet.contrib.celery.backend import Backend
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.contrib.celery.history import (
@@ -70,6 +71,8 @@ class TaskCall(ABC):
         self._may_have_sent = may_have_sent
         self.held: list[Message] = []
         """The messages with the task's own id, which wait for its end."""
+        self.next_steps: NextSteps | None = None
+        """Set once an atomic task has committed, in this run or an earlier one."""
 
     @property
     def claim(self) -> Claim:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.canvas import index_relatives
 from relet.contrib.celery.jobs import build_job
@@ -56,9 +58,10 @@ class Channel(virtual.Channel):
         run = CURRENT_RUN.get(None)
         for queue in bound_queues(bridge.celery, exchange, routing_key):
             sent = _to_message(message, queue, sending)
+            key = run.next_steps.key_of(sent) if run and run.next_steps else None
             try:
                 if run is None or run.bridge is not bridge or not run.intercept(sent):
-                    _enqueue(bridge, sent, commits_at_once=commits_at_once)
+                    _enqueue(bridge, sent, key, commits_at_once=commits_at_once)
             except StoreError as error:
                 raise exceptions.OperationalError(str(error)) from error
 
@@ -78,9 +81,9 @@ class Transport(virtual.Transport):
     driver_name = "relet"
 
 
-def _enqueue(bridge: Bridge, message: Message, *, commits_at_once: bool) -> None:
+def _enqueue(bridge: Bridge, message: Message, idempotency_key: str | None, *, commits_at_once: bool) -> None:
     job = build_job(bridge, message.headers["task"], message)
-    bridge.enqueue(job)
+    bridge.enqueue(job if idempotency_key is None else replace(job, idempotency_key=idempotency_key))
     if job.options.related_ids:
         index_relatives(bridge, job)
     if not commits_at_once:
