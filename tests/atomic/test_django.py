@@ -1,6 +1,7 @@
 """What is particular to Django: commit hooks, async code, and a project that is set up as the guide shows."""
 
 from contextlib import closing
+from functools import partial
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -10,6 +11,7 @@ from relet import Context
 from relet.errors import UsageError
 from tests.atomic.orms import DjangoShop, django_settings
 from tests.atomic.test_sqlalchemy import GUIDE
+from tests.contrib.programs import Folder
 from tests.contrib.test_django_project import TASKS, Project
 from tests.support.waiting import WAIT_SECONDS
 
@@ -188,3 +190,59 @@ def test_guides_project_works_from_its_migration_to_its_tests(database_url, tmp_
     shown = "print(sorted(Payment.objects.values_list('order__cents', 'order__is_shipped')))"
     assert project.shell(f"from billing.models import Payment; {shown}") == "[(5, True), (6, True)]"
     assert "Ran 2 tests" in project.manage("test", "--noinput")
+
+
+def test_failing_commit_hook_does_not_stop_the_others(shop, t, caplog):
+    ran = []
+
+    @shop.task()
+    def pay() -> None:
+        for number in range(2):
+            with transaction.atomic():
+                transaction.on_commit(partial(divmod, 1, 0))
+                transaction.on_commit(partial(ran.append, number))
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert (job.state, ran, caplog.text.count("on_commit hook has failed")) == ("succeeded", [0, 1], 2)
+
+
+DATA_MIGRATION = """
+import os
+from django.db import migrations
+from relet.contrib.django import app
+
+def backfill(*_):
+    app.enqueue_by_name("backfill", {{}})
+    app.emit("migrated")
+    assert "FAILS" not in os.environ, "on purpose"
+
+class Migration(migrations.Migration):
+    dependencies = {dependencies}
+    operations = [migrations.RunPython(backfill, atomic=True)]
+"""
+
+
+@pytest.mark.slow
+def test_data_migration_enqueues_before_and_after_the_outbox_exists(app, database_url, tmp_path):
+    folder = Folder(tmp_path, DJANGO_SETTINGS_MODULE="conf", PYTHONPATH=str(tmp_path), FAILS="1")
+    (tmp_path / "conf.py").write_text(
+        "import pymysql; pymysql.install_as_MySQLdb()\n"
+        f"DATABASES = {{'default': {django_settings(database_url)}}}\n"
+        "INSTALLED_APPS = ['billing', 'stock', 'relet.contrib.django', 'relet.contrib.django.atomic']\n"
+        f"RELET = {{'url': {app.url!r}}}"
+    )
+    for name, dependencies in {"billing": [], "stock": [("relet_atomic", "0001_initial")]}.items():
+        (migrations := tmp_path / name / "migrations").mkdir(parents=True)
+        (migrations / "__init__.py").touch()
+        (migrations / "0001_backfill.py").write_text(DATA_MIGRATION.format(dependencies=dependencies))
+
+    assert "AssertionError: on purpose" in folder.python("-m", "django", "migrate", status=1)
+    del folder.variables["FAILS"]
+    folder.python("-m", "django", "migrate")
+
+    with app.transaction() as db:
+        assert db.execute("select name from relet_event").fetchall() == [("migrated",)]
+    with closing(DjangoShop(app, database_url, creates_tables=False)) as shop:
+        assert (len(shop.jobs("backfill")), shop.count("jobs_outbox")) == (1, 2)

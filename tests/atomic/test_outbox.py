@@ -307,3 +307,52 @@ def test_rows_of_the_first_format_stay_readable():
     assert msgspec.json.decode(body, type=OutboxEntry) == OutboxEntry(
         [NewJob(b"\1", "ship")], [NewBatch(b"\2", "x")], NewEvent(b"\3", "paid", "1", "ann")
     )
+
+
+def test_relay_dates_a_call_by_its_row(one_shop):
+    debounced = one_shop.ship.options(unique="all", debounce="1h")
+    job = one_shop.request(lambda: debounced.enqueue(1))
+    one_shop.sql(f"update jobs_outbox set made_at = made_at - {SECOND}")
+    debounced.enqueue(2)
+
+    one_shop.relay()
+
+    assert job.info().args == {"n": 2}
+
+
+def test_relayed_event_is_encrypted_in_the_store(tmp_path, key):
+    settings = Settings.load({"url": f"sqlite:///{tmp_path}/jobs.db", "keys": key}, env={})
+    with App(settings=settings) as app, closing(SqlalchemyShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop:
+        shop.request(lambda: shop.emit("paid", "by card"))
+        shop.relay()
+
+        with app.transaction() as db:
+            assert "by card" not in db.execute("select value from relet_event").fetchone()[0]
+
+
+@pytest.mark.slow
+def test_copy_of_the_outbox_is_warned_of_once_unless_a_worker_reads_it(orm, app, pg_url):
+    def add_schema(name):
+        shop.sql(f"create schema {name}")
+        for table in ("jobs_outbox", "jobs_receipt"):
+            shop.sql(f"create table {name}.{table} (like {table})")
+
+    with closing(orm(app, pg_url)) as shop:
+        clock = later(shop, 0)
+        relay = shop.new_relay(clock)
+        with shop.db.connect() as sql:
+            relay.check(sql)
+            add_schema("staging")
+            shop.sql("insert into staging.jobs_receipt select * from jobs_receipt")
+            relay.warn_of_copies(sql)
+            assert shop.events == []
+
+            add_schema('"Acme Ltd"')
+            for _ in range(2):
+                clock.advance(HOUR)
+                relay.warn_of_copies(sql)
+        assert shop.events == [("outbox.unread", {"table": '"Acme Ltd".jobs_outbox'})]
+
+        events = []
+        with app.worker(emit=lambda event, **_: events.append(event)):
+            until(lambda: "outbox.unread" in events)

@@ -132,6 +132,8 @@ class Job(JobAdvice, Generic[R_co]):
 
         When an enqueue turns out to be a duplicate, the job that already exists keeps its own arguments. It takes those
         of the duplicate only if you use the option `debounce` or `rerun`.
+
+        Through an outbox this is always True, because a duplicate is found only after your commit.
         """
         self.in_transaction = in_transaction
         """True if the job was written in the caller's transaction, so that it exists only after that commits."""
@@ -171,7 +173,7 @@ class Job(JobAdvice, Generic[R_co]):
     def attempts(self) -> list[AttemptInfo]:
         """The job's finished runs, oldest first, including a successful one."""
         with self._app._shared_store.use("read") as store:
-            return [AttemptInfo.of(row) for row in store.insights.attempts(self._id_bytes)]
+            return [AttemptInfo.of(row) for row in store.insights.attempts(self._stored_id(store))]
 
     @property
     def parents(self) -> list[BondInfo]:
@@ -180,18 +182,24 @@ class Job(JobAdvice, Generic[R_co]):
         The unfinished ones come first, and the list has at most 1,000 entries.
         """
         with self._app._shared_store.use("read") as store:
-            return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._id_bytes, MAX_DEPENDENCIES)]
+            return [
+                BondInfo.of(row, parent=True)
+                for row in store.insights.parents(self._stored_id(store), MAX_DEPENDENCIES)
+            ]
 
     @property
     def children(self) -> list[BondInfo]:
         """The jobs that depend on this job, oldest first; at most 1,000."""
         with self._app._shared_store.use("read") as store:
-            return [BondInfo.of(row, parent=False) for row in store.insights.children(self._id_bytes, MAX_DEPENDENCIES)]
+            return [
+                BondInfo.of(row, parent=False)
+                for row in store.insights.children(self._stored_id(store), MAX_DEPENDENCIES)
+            ]
 
     @property
     def logs(self) -> list[LogEntry]:
         """The job's log lines from all attempts, oldest first."""
-        lines = self._read_all_pages(lambda store, after: store.insights.logs(self._id_bytes, after, LOG_PAGE))
+        lines = self._read_all_pages(lambda store, after: store.insights.logs(self._stored_id(store), after, LOG_PAGE))
         return [LogEntry.of(line) for line in lines]
 
     @property
@@ -199,7 +207,7 @@ class Job(JobAdvice, Generic[R_co]):
         """The costs and consumed quantities, such as tokens, that the job reported in all its attempts."""
         return [
             UsageEntry.of(use)
-            for use in self._read_all_pages(lambda store, after: store.insights.usage(self._id_bytes, after))
+            for use in self._read_all_pages(lambda store, after: store.insights.usage(self._stored_id(store), after))
         ]
 
     @property
@@ -254,8 +262,10 @@ class Job(JobAdvice, Generic[R_co]):
         """
         from relet.operations import dead
 
-        retried = run_operation(self._app, dead.retry, by, id=self.id, patch=dict(patch or {}), dependents=dependents)
-        self._app._shared_store.note_written(self._id_bytes)
+        with self._app._shared_store.use("read") as store:
+            job_id = UUID(bytes=self._stored_id(store))
+        retried = run_operation(self._app, dead.retry, by, id=job_id, patch=dict(patch or {}), dependents=dependents)
+        self._app._shared_store.note_written(job_id.bytes)
         return retried.still_cancelled
 
     async def aretry(self, *, patch: Mapping[str, Any] | None = None, dependents: bool = False, by: str = "") -> int:
@@ -300,12 +310,17 @@ class Job(JobAdvice, Generic[R_co]):
     def __repr__(self) -> str:
         return f"<Job {self.id}{f' of {self.task.name}' if self.task else ''}>"
 
+    def _stored_id(self, store: Store) -> bytes:
+        """Return the job's id in the store. It differs from `id` for a duplicate that came through an outbox."""
+        kept = store.insights.job_by_alias(self._id_bytes)
+        return self._id_bytes if kept is None else kept.id
+
     def _read_row(self) -> JobRow:
         return despite_relay(self._app, [self._id_bytes], self._read_stored_row)
 
     def _read_stored_row(self) -> JobRow:
         with self._app._shared_store.use("read") as store:
-            row = store.insights.job(self._id_bytes)
+            row = store.insights.job(self._id_bytes) or store.insights.job_by_alias(self._id_bytes)
         if row is None:
             raise self._not_found_error()
         return row
@@ -319,7 +334,7 @@ class Job(JobAdvice, Generic[R_co]):
                 return None
             row = self._read_stored_row()  # It may have been relayed meanwhile.
         if row.state is not State.DEAD:
-            return AwaitedJob(row, waits_for_caller=self._waits_for_caller(row.state))
+            return AwaitedJob(row, waits_for_caller=self._waits_for_caller(row))
         attempts = self.attempts
         return AwaitedJob(row, attempts[-1].stack if attempts else "")
 
@@ -369,29 +384,30 @@ class Job(JobAdvice, Generic[R_co]):
             return timeout
         return ResultTimeout(" ".join([str(timeout), *map(redact, reasons)]))
 
-    def _waits_for_caller(self, state: State) -> bool:
+    def _waits_for_caller(self, row: JobRow) -> bool:
         """Return whether waiting for this job would deadlock.
 
         That is the case if the waiting code runs inside this job, or inside a job that this job depends on.
         """
-        if state not in (State.WAITING, State.RUNNING) or (run := RUNNING.get(None)) is None:
+        if row.state not in (State.WAITING, State.RUNNING) or (run := RUNNING.get(None)) is None:
             return False
         caller: bytes = run.context.job_id.bytes
-        if state is State.RUNNING:
-            return caller == self._id_bytes
+        if row.state is State.RUNNING:
+            return caller == row.id
         with self._app._shared_store.use("read") as store:
-            return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(self._id_bytes))
+            return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(row.id))
 
     def _result_or_raise(self, polled: AwaitedJob | None) -> R_co:
         assert polled is not None, "A job that has ended is in the store."
         row = polled.row
         if row.state is State.DEAD:
             error = row.error or ""
+            job_id = UUID(bytes=row.id)
             raise JobFailed(
                 f"{self._label(row)} is dead after {plural(row.attempt, 'failed attempt')}: {error.removesuffix('.')}. "
-                f"To see the task's traceback, read this error's attribute `stack`, or run: relet dead show {self.id}. "
+                f"To see the task's traceback, read this error's attribute `stack`, or run: relet dead show {job_id}. "
                 "The job stays in the dead letters; run it again with app.dead.retry(id).",
-                job_id=self.id,
+                job_id=job_id,
                 error=error,
                 stack=polled.stack,
                 attempts=row.attempt,

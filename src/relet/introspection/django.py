@@ -1,8 +1,11 @@
-"""Read the private state of Django's test tools."""
+"""Read the private state of Django's test tools and connections."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 
 def is_django_in_tests() -> bool:
@@ -14,3 +17,10 @@ def is_django_in_tests() -> bool:
 def is_test_case_block(block: object) -> bool:
     """Return whether this `atomic()` block is one in which Django's `TestCase` wraps a test."""
     return getattr(block, "_from_testcase", False)
+
+
+def wrap_commit_hooks(connection: Any, around: Callable[[Callable[[], object]], None]) -> None:
+    """Make the next commit call `around(hook)` in place of each `on_commit` hook that is registered now."""
+    connection.run_on_commit = [
+        (savepoints, partial(around, hook), *rest) for savepoints, hook, *rest in connection.run_on_commit
+    ]

@@ -278,6 +278,12 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     A flow that leaves events of `flow.each` unread may run this many more times. See `relet.store.jobs.flow_rerun`.
     """
+    events_since_at: int | None = None
+    """Lets a flow that came through an outbox also receive the events between this time and its relay."""
+    outbox_at: int | None = None
+    """For a unique job, when the call that gave it its arguments was written to an outbox."""
+    merged_at: int | None = None
+    """The time of the last enqueue that has given this job new arguments, unless it came through an outbox."""
 
     def current_wait(self, claims: int) -> CodeWait | None:
         """Return the job's wait for newer code, if it still lasts after this many claims."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from relet.job.job import Flag, NewJob, Options, ParentEnd
 from relet.job.state import State
+from relet.runtime.clock import time_of_id
 
 POSITIONS_PER_CALL = 1 << 16
 """How many dependency numbers are reserved for each enqueue of a unique job.
@@ -102,7 +103,7 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
         return ConflictAction.REFUSE
     if begun:
         return ConflictAction.FOLLOW if job.rerun else ConflictAction.KEEP
-    if job.on_conflict == "replace":
+    if job.on_conflict == "replace" and not _is_overtaken(job, holder):
         return ConflictAction.FOLLOW if awaited else ConflictAction.REPLACE
     if takes_arguments(job) or job.after or holder.may_be_skipped:
         return ConflictAction.FOLLOW if awaited else ConflictAction.MERGE
@@ -181,8 +182,11 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         )
         for name in ("expires_us", "deadline_us")
     }
+    merged_reruns = holder_options.merged_reruns + new_options.merged_reruns + int(job.on_conflict != "debounce")
     if not takes_arguments(job):
         return holder.args, _with_bounds(holder_options, job, bounds)
+    if _is_overtaken(job, holder):
+        return holder.args, _with_bounds(replace(holder_options, merged_reruns=merged_reruns), job, bounds)
     latest = replace(
         new_options,
         batch=holder_options.batch,
@@ -193,7 +197,9 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         original_expires_us=new_options.original_expires_us or new_options.expires_us,
         original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
-        merged_reruns=holder_options.merged_reruns + new_options.merged_reruns + int(job.on_conflict != "debounce"),
+        merged_reruns=merged_reruns,
+        events_since_at=holder_options.events_since_at,
+        merged_at=None if new_options.outbox_at else min(holder.now, time_of_id(job.id)),
     )
     decrypt = job.decrypt or str
     if holder_options.code_wait is not None and decrypt(job.args) == decrypt(holder.args):
@@ -243,13 +249,26 @@ def takes_arguments(job: NewJob) -> bool:
     return job.rerun or job.on_conflict == "debounce"
 
 
+def _is_overtaken(job: NewJob, holder: KeyHolder) -> bool:
+    """Return whether `job` comes from an outbox, and `holder` has the arguments of a later, direct enqueue.
+
+    Calls that both came through an outbox keep the order of their relay, whatever the callers' clocks say.
+    """
+    if (outbox_at := job.options.outbox_at) is None:
+        return False
+    if holder.options.merged_at is not None:
+        return holder.options.merged_at > outbox_at
+    # Older workers relay without `outbox_at`, so only the id has the time of the call.
+    return holder.options.outbox_at is None and min(holder.created_at, time_of_id(holder.job_id)) > outbox_at
+
+
 def merged_flags(job: NewJob, holder: KeyHolder) -> int:
     """Return the flags that an existing unique job (`holder`) should have after a duplicate (`job`) is enqueued.
 
     If the existing job takes the duplicate's arguments, it also takes the flags that reflect the duplicate's options.
     Otherwise its flags stay the same.
     """
-    if not takes_arguments(job):
+    if not takes_arguments(job) or _is_overtaken(job, holder):
         return holder.flags
     # A duplicate can add or replace the `notify` URL, but it never removes it.
     return holder.flags & ~_OPTION_FLAGS | job.flags & (_OPTION_FLAGS | int(Flag.NOTIFY))

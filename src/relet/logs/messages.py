@@ -66,6 +66,13 @@ MESSAGES: dict[str, tuple[int, str]] = {
         logging.ERROR,
         "{task} could not be relayed from the outbox and is the dead letter {job}: {error}",
     ),
+    "outbox.unread": (
+        logging.WARNING,
+        (
+            "no worker reads the outbox {table}, so jobs that are enqueued with that schema on the search path never run. "
+            "Keep jobs_outbox and jobs_receipt only in the shared schema: move the rows of every copy there, and drop it"
+        ),
+    ),
     "outbox.failed": (logging.ERROR, "cannot relay the outbox; its jobs wait there, and none is lost: {error}"),
     "queue.open": (logging.INFO, "queue {queue} is open again: {waiting} jobs are waiting"),
     "job.claimed": (logging.DEBUG, "claimed"),

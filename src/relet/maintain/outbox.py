@@ -7,7 +7,7 @@ or by another worker, finds the token and writes nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 
 import msgspec
 from msgspec.structs import replace
@@ -29,7 +29,7 @@ from relet.job.dependencies import parents_of
 from relet.runtime.clock import DAY, FAR_FUTURE, MINUTE, MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter
 from relet.store.external_tx.application import Sql, decrypted
-from relet.store.external_tx.outbox import VERSION, OutboxRow, delete_rows, read_rows
+from relet.store.external_tx.outbox import VERSION, OutboxRow, delete_rows, find_unread_copy, read_rows
 from relet.store.external_tx.receipts import check_owner, delete_receipts, old_receipts
 from relet.store.port.outbox import MAX_WAIT_US, Obstacle, OutboxEntry, OutboxStall
 from relet.store.port.store import Store
@@ -42,6 +42,7 @@ REPORT_EVERY_US = 15 * SECOND
 KEEP_RECEIPTS_US = 7 * DAY
 """The least age at which a receipt is deleted. A store that is restored from a younger backup repeats no writes."""
 PRUNE_EVERY_US = 10 * MINUTE
+FIND_COPIES_EVERY_US = 10 * MINUTE
 
 STORE_OUTAGES = (StoreUnavailable, StoreFull, Contended, SchemaMismatch, OutcomeUnknown)
 
@@ -91,7 +92,7 @@ class OutboxRelay:
         self._emit = emit
         self._reporter = Ids(clock).session().hex()
         self._stuck = _Stuck()
-        self._rescan_at = self._prune_at = self._report_at = clock.steady()
+        self._rescan_at = self._prune_at = self._report_at = self._find_copies_at = clock.steady()
         self._pruned_until = 0
         self._reported: OutboxStall | None = None
 
@@ -102,6 +103,16 @@ class OutboxRelay:
         with self._use_store() as store:
             origin = store.insights.origin()
         check_owner(sql, self._name, origin)
+
+    def warn_of_copies(self, sql: Sql) -> None:
+        """If it is time, look for a copy of the outbox that no worker reads, as in a tenant's schema. Warn only once."""
+        if self._clock.steady() < self._find_copies_at:
+            return
+        self._find_copies_at = self._clock.steady() + FIND_COPIES_EVERY_US
+        with suppress(Exception):  # Another schema, which may just have been dropped, must not stop the relay.
+            if table := find_unread_copy(sql):
+                self._emit("outbox.unread", table=table)
+                self._find_copies_at = FAR_FUTURE
 
     def rescan(self) -> None:
         """Make the next relay begin with the first row."""
@@ -150,7 +161,7 @@ class OutboxRelay:
             self._stuck.add(row, Obstacle.KEY_MISSING, key)
         else:
             try:
-                return row, msgspec.json.decode(body, type=OutboxEntry)
+                return row, replace(msgspec.json.decode(body, type=OutboxEntry), made_at=row.made_at)
             except msgspec.DecodeError as error:
                 self._stuck.add(row, Obstacle.ERROR, f"row {row.id} is damaged: {error}")
         return None

@@ -175,7 +175,8 @@ def _matching_jobs(call: Invocation, matcher: Matcher, states: Sequence[State]) 
 
 def require_job(store: Store, text: str) -> JobRow:
     """Return the job with this id. Raises UsageError if the id is invalid, and NotFound if there is no such job."""
-    row = store.insights.job(as_uuid(text).bytes)
+    job_id = as_uuid(text).bytes
+    row = store.insights.job(job_id) or store.insights.job_by_alias(job_id)
     if row is None:
         raise NotFound(f"There is no job {text}. If it finished long ago, it may have been deleted.")
     return row

@@ -69,7 +69,8 @@ def find_by_external_id(insights: Insights, text: str) -> list[bytes]:
 def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:
     """Return the ids of up to two jobs that match a shortened id. Search newest first, until `has_time()` is false."""
     if len(short.digits) == ID_DIGITS:
-        return [row.id] if (row := insights.job(bytes.fromhex(short.digits))) else []
+        whole = bytes.fromhex(short.digits)
+        return [row.id] if (row := insights.job(whole) or insights.job_by_alias(whole)) else []
 
     def newest(before: bytes | None) -> list[bytes]:
         return [row.id for row in insights.jobs(JobFilter(before=before, limit=2))]

@@ -116,8 +116,11 @@ class RelayThread:
                 self._handle_failure(error)
 
     def _poll(self, sql: Sql) -> None:
-        poll_us = SLOW_POLL_US if self._database.holds_store(sql, self._location) else POLL_US
+        holds_store = self._database.holds_store(sql, self._location)
+        poll_us = SLOW_POLL_US if holds_store else POLL_US
         while not self._is_finished:
+            if not holds_store:
+                self._relay.warn_of_copies(sql)
             if (sweep := self._sweep) is not None:
                 self._relay.rescan()
             while not (self._relay.relay(sql) or self._is_finished):

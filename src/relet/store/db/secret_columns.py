@@ -124,7 +124,7 @@ TABLES = (
     ),
     Table("usage", "job_id epoch n", SecretColumn("details", "run_usage_add restore_usage")),
     Table("flow", "job_id", SecretColumn("message", "flow_progress_set")),
-    Table("event", "id", SecretColumn("value", "event_new")),
+    Table("event", "id", SecretColumn("value", "event_new outbox_event")),
     Table(
         "step",
         "job_id round name key",

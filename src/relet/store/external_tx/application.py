@@ -17,6 +17,7 @@ from relet.errors import DefinitionError, StoreUnavailable, UsageError
 from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
 from relet.store.open import is_cluster
+from relet.store.port.outbox import OutboxEntry
 
 T = TypeVar("T")
 
@@ -124,6 +125,10 @@ class ApplicationDatabase(ABC):
     def implicit_transaction(self) -> object | None:
         """Return the transaction that this thread has open, if the ORM keeps one for each thread."""
         return None
+
+    def defer_if_no_outbox(self, tx: Any, entry: OutboxEntry) -> bool:  # noqa: ARG002  for subclasses
+        """If `tx` is a migration that precedes the outbox's own, store the entry after its commit, and return True."""
+        return False
 
     def pool_size(self) -> int | None:
         """Return how many connections the tasks can have at once, or None if that is not limited."""

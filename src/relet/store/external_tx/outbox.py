@@ -16,6 +16,7 @@ import msgspec
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock, Ids
+from relet.store.external_tx import receipts
 from relet.store.external_tx.application import ApplicationDatabase, Sql, listed, storable_json
 from relet.store.external_tx.transactions import Transactions, kind_of
 from relet.store.port.flows import NewEvent
@@ -27,6 +28,16 @@ TOKEN_CHARS = 32
 VERSION = 1
 """The format of a row's body. A worker leaves the rows of other versions alone."""
 PEEK_TIMEOUT_S = 2
+
+_COPIES = f"""
+select quote_ident(n.nspname), r.oid is not null
+from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+left join pg_catalog.pg_class r on r.relnamespace = n.oid and r.relname = '{receipts.TABLE}'
+where c.relname = '{TABLE}' and c.relkind = 'r' and not pg_table_is_visible(c.oid)
+  and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'insert')
+order by n.nspname
+"""
+"""Lists the other schemas with an outbox that this role can write to, and whether each has receipts too."""
 
 
 class OutboxRow(NamedTuple):
@@ -55,6 +66,16 @@ def delete_rows(sql: Sql, rows: Sequence[OutboxRow]) -> None:
         id_marks, ids = listed("id", [row.id for row in group])
         token_marks, tokens = listed("token", [row.token for row in group])
         sql.run(f"delete from {TABLE} where id in ({id_marks}) and token in ({token_marks})", **ids, **tokens)
+
+
+def find_unread_copy(sql: Sql) -> str | None:
+    """Return the name of an outbox in another PostgreSQL schema that no worker has ever read, or None."""
+    if sql.vendor != "postgresql":
+        return None
+    for schema, has_receipts in sql.rows(_COPIES):
+        if not (has_receipts and receipts.has_owner(sql, schema)):
+            return f"{schema}.{TABLE}"
+    return None
 
 
 def peek(database: ApplicationDatabase, start_at: int, end_at: int, cap: int) -> tuple[int, int]:
@@ -128,7 +149,8 @@ class OutboxTransactions(Transactions):
     def _insert(self, tx: Any, entry: OutboxEntry) -> bool:
         for database in self._databases:
             if (sql := database.sql_in(tx)) is not None and not database.holds_store(sql, self.location):
-                self._insert_row(sql, database, entry)
+                if not database.defer_if_no_outbox(tx, entry):
+                    self._insert_row(sql, database, entry)
                 return True
         return False
 

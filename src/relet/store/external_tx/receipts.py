@@ -103,6 +103,11 @@ def check_owner(sql: Sql, name: str, origin: str) -> None:
         )
 
 
+def has_owner(sql: Sql, schema: str) -> bool:
+    """Return whether a worker has run `check_owner` on the tables in this schema, whose name must be quoted."""
+    return bool(sql.rows(f"select 1 from {schema}.{TABLE} where made_at = 0 limit 1"))
+
+
 def _read_result(sql: Sql, receipt_id: str) -> list[tuple[str | None]]:
     return sql.rows(f"select result from {TABLE} where id = :id", id=receipt_id)
 

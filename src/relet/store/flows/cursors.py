@@ -19,6 +19,7 @@ from typing import Any
 from relet.job.requirements import EVENT_CURSORS
 from relet.job.steps import MAILBOX_PREFIX, StepRow
 from relet.store.db.db_connection import Tx
+from relet.store.db.options import with_changes
 from relet.store.dependencies.stored_keys import key_range
 from relet.store.flows.requirement import require_current_workers
 from relet.store.flows.waits import CURSOR_ROUND, assign_missing_positions, wait_params
@@ -85,6 +86,8 @@ def share_events(tx: Tx, records: Sequence[StepRecord]) -> None:
         return
     for name in ("events_share_mark", "events_share_start"):
         tx.many(name, rows)
+    for child_id, options, events_since_at in tx.each("events_share_since", rows):
+        tx.run("retry_options", job_id=child_id, options=with_changes(options, {"events_since_at": events_since_at}))
     for child_id in {child_id for child_id, key in tx.each("events_share_cursors", rows) if key == _BACKLOG}:
         require_current_workers(tx, child_id, EVENT_CURSORS)
 

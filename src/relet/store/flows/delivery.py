@@ -3,7 +3,8 @@
 Each wait of a flow is a row in the table `step`. To "answer" a wait is to write the event or outcome to that row.
 
 A flow receives only the events that were committed after it was enqueued. For this, each event gets an increasing
-`number` at its commit, and each job saves the latest number as its `event_mark` at its enqueue.
+`number` at its commit, and each job saves the latest number as its `event_mark` at its enqueue. A flow from an
+outbox gets its mark only at the relay, so it also receives the events that are dated after its option `events_since_at`.
 
 The numbers cannot define the order of delivery, because on PostgreSQL event 10 can become visible after event 11.
 Committed events therefore also get a `position`, which is assigned under a single lock. Flows receive events in the

@@ -22,7 +22,7 @@ from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.waits import waits_for
 from relet.store.flows.admission import admits_flow
-from relet.store.jobs.idempotency_keys import pass_keys_on, take_keys
+from relet.store.jobs.idempotency_keys import pass_keys_on, read_aliases, take_keys
 from relet.store.jobs.insert_params import batch_params, edge_params_of, job_params, waiting_params
 from relet.store.jobs.unique import enqueue_unique, flow_deadlock_error, needs_resolving
 from relet.store.limits.shares import free_shared, has_share, mark_shared
@@ -58,8 +58,10 @@ def enqueue_script(
 def _write_jobs(
     jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, external: bool, flow_id: bytes | None
 ) -> SqlScript[dict[bytes, Enqueued]]:
+    if aliases := (yield from check_parents_exist(jobs, batches)):
+        key_owners = KeyOwners(jobs, {alias: Enqueued(kept, False) for alias, kept in aliases.items()})
+        jobs = [key_owners.with_actual_parents(job) for job in jobs]
     jobs = mark_parents(jobs)
-    yield from check_parents_exist(jobs, batches)
     jobs = mark_shared(jobs, (yield from check_queues_open(jobs, flow_id)))
     ordered = topological_order(jobs) if any(map(starts_waiting, jobs)) else jobs
     plain = [job for job in jobs if job.options.unique is None and not starts_waiting(job)]
@@ -293,16 +295,24 @@ def _write_waiting_job(job: NewJob) -> SqlScript[Enqueued]:
     return Enqueued(job.id, True)
 
 
-def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> SqlScript[None]:
-    """Raise NotFound if a job depends on a parent that is neither in this call nor in the store."""
+def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> SqlScript[dict[bytes, bytes]]:
+    """Raise NotFound if a job depends on a parent that is neither in this call nor in the store.
+
+    Returns the actual id of each parent that is named by an alias (see `idempotency_keys.py`).
+    """
     outside_parents = parents_of(jobs) - {job.id for job in jobs} - {batch.id for batch in batches}
     rows = [{"parent_id": parent} for parent in sorted(outside_parents)]
-    if missing := outside_parents - {parent_id for (parent_id,) in (yield SqlStep("edge_known", rows, fetch=True))}:
+    unknown = outside_parents - {parent_id for (parent_id,) in (yield SqlStep("edge_known", rows, fetch=True))}
+    if not unknown:
+        return {}
+    aliases = yield from read_aliases(unknown)
+    if missing := unknown - aliases.keys():
         raise NotFound(
             f"There is no job or batch {UUID(bytes=min(missing))} for the new job to wait for. It was never enqueued, "
             "its transaction is not committed yet, or it finished so long ago that it was deleted (keep_finished). "
             "Nothing was enqueued."
         )
+    return aliases
 
 
 def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> SqlScript[list[str]]:

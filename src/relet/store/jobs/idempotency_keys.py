@@ -2,11 +2,14 @@
 
 A key is written in the transaction of its job, and deleted with the job. Its primary key makes a concurrent caller wait
 until that transaction has ended.
+
+The same table holds aliases. An enqueue through an outbox returns its id before the store can find that it is a duplicate.
+That id then becomes an alias of the job that was kept.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from relet.job.job import NewJob
 from relet.store.db.script import SqlScript, SqlStep
@@ -41,3 +44,26 @@ def pass_keys_on(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> S
             if job.idempotency_key is not None and not answers[job.id].created
         ],
     )
+
+
+def save_aliases(jobs: Sequence[NewJob], answers: Sequence[Enqueued]) -> SqlScript[None]:
+    """Make the id of each dropped duplicate an alias of the job that was kept."""
+    yield SqlStep(
+        "idempotency_take",
+        [
+            {"key": _alias_key(job.id), "job_id": answer.job_id}
+            for job, answer in zip(jobs, answers, strict=True)
+            if answer.job_id != job.id
+        ],
+    )
+
+
+def read_aliases(ids: Iterable[bytes]) -> SqlScript[dict[bytes, bytes]]:
+    """Return the id of the kept job for each of these ids that is an alias."""
+    aliases = {_alias_key(each): each for each in ids}
+    rows = yield SqlStep("idempotency_owner", [{"key": key} for key in aliases], fetch=True)
+    return {aliases[key]: job_id for key, job_id in rows}
+
+
+def _alias_key(job_id: bytes) -> str:
+    return f"alias:{job_id.hex()}"

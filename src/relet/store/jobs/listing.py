@@ -10,6 +10,8 @@ from relet.job.state import State
 from relet.runtime.clock import MINUTE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
+from relet.store.db.script import run_script
+from relet.store.jobs.idempotency_keys import read_aliases
 from relet.store.port.adapters import related_key
 from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, SearchResult, like_pattern, page_size
@@ -35,6 +37,11 @@ class JobReading(StoreMethods):
         # After a failover, the old primary would answer a query outside a transaction with outdated data.
         with self._db.read() as tx:
             return read_job(tx, job_id)
+
+    def job_by_alias(self, alias: bytes) -> JobRow | None:
+        with self._db.read() as tx:
+            job_id = run_script(tx, read_aliases([alias])).get(alias)
+            return None if job_id is None else read_job(tx, job_id)
 
     def jobs_by_external_id(self, external_id: str, limit: int = 1000) -> list[bytes]:
         return [job_id for (job_id,) in self._read_rows("jobs_by_external_id", external=external_id, limit=limit)]

@@ -14,8 +14,8 @@ from relet.job.job import NewJob
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.db.script import run_script
-from relet.store.flows.delivery import store_event
 from relet.store.jobs.enqueue import enqueue_in
+from relet.store.jobs.idempotency_keys import save_aliases
 from relet.store.jobs.inbox import closed_among, write_dead_letters
 from relet.store.port.inbox import InboxRejection
 from relet.store.port.outbox import MAX_WAIT_US, OutboxEntry, OutboxStall
@@ -39,14 +39,17 @@ class OutboxMethods(StoreMethods):
             ((is_locked,),) = tx.all("inbox_lock")
             if not is_locked:
                 return False
-            new = [entries[token] for token in _record_tokens(tx, entries)]
+            now = now_in(tx)
+            new = [_dated(entries[token], now) for token in _record_tokens(tx, entries)]
             for event, group in groupby(new, lambda entry: entry.event):
                 if event is None:
                     calls = list(group)
                     jobs = [job for call in calls for job in call.jobs]
-                    answers += enqueue_in(tx, jobs, [batch for call in calls for batch in call.batches])
+                    written = enqueue_in(tx, jobs, [batch for call in calls for batch in call.batches])
+                    run_script(tx, save_aliases(jobs, written))
+                    answers += written
                 else:
-                    run_script(tx, store_event(event))
+                    tx.many("outbox_event", [event._asdict() | {"said_at": next(group).made_at}])
         self._resolve_after_commit([job for entry in new for job in entry.jobs], answers)
         return True
 
@@ -82,6 +85,19 @@ class OutboxMethods(StoreMethods):
                 else msgspec.json.decode(value, type=OutboxStall)
                 for (value,) in tx.all("outbox_reports", key=REPORTS)
             ]
+
+
+def _dated(entry: OutboxEntry, now: int) -> OutboxEntry:
+    """Give an entry's jobs the time of its call, which is `now` at the latest, even if the caller's clock is ahead."""
+    made_at = min(entry.made_at or now, now)
+    return replace(entry, jobs=[_dated_job(job, made_at) for job in entry.jobs], made_at=made_at)
+
+
+def _dated_job(job: NewJob, made_at: int) -> NewJob:
+    # A rerun cannot inherit the cursors of a flow that has ended before the relay, and would repeat that flow's events.
+    events_since_at = None if job.rerun else made_at
+    outbox_at = None if job.options.unique is None else made_at
+    return replace(job, options=replace(job.options, events_since_at=events_since_at, outbox_at=outbox_at))
 
 
 def _record_tokens(tx: Tx, tokens: Iterable[str]) -> list[str]:

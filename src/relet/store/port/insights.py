@@ -63,6 +63,10 @@ class Insights(
         """Return one job in any state, or None if it does not exist."""
         ...
 
+    def job_by_alias(self, alias: bytes) -> JobRow | None:
+        """Return the job that was kept when a job with this id was relayed from an outbox as its duplicate, or None."""
+        ...
+
     def jobs_by_external_id(self, external_id: str, limit: int = 1000) -> list[bytes]:
         """Return the ids of the jobs to which another task library has given this id, the newest first."""
         ...

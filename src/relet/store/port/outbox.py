@@ -22,6 +22,8 @@ class OutboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     jobs: list[NewJob] = []
     batches: list[NewBatch] = []
     event: NewEvent | None = None
+    made_at: int | None = None
+    """The time of the call. It is not in the JSON, so the relay copies it from the row."""
 
 
 class Obstacle(StrEnum):

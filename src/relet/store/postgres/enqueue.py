@@ -129,7 +129,8 @@ def insert_in_bulk(
     Returns the enqueue results by job id. A job that is missing from this dictionary was created normally. Raises
     Refused, AlreadyThere, UniqueConflict or NotFound.
     """
-    run_script(tx, check_parents_exist(jobs, batches))
+    if run_script(tx, check_parents_exist(jobs, batches)):
+        raise NeedsGeneralRoute
     plain = [job for job in jobs if job.options.unique is None and not job.waits]
     for group in group_by_flags(job for job in plain if not has_share(job)):
         insert_jobs(tx, schema, group, repeatable=repeatable)

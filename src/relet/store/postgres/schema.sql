@@ -411,7 +411,7 @@ create table relet.end_notice (
 );
 create index end_notice_due on relet.end_notice (task, due_at);
 
--- The idempotency keys of enqueues. A row is deleted with its job.
+-- The idempotency keys of enqueues, and the ids of duplicates from an outbox ("alias:…"). A row is deleted with its job.
 create table relet.idempotency_key (
     key text collate "C" not null primary key,  -- A hash of the task's name and the caller's key.
     job_id uuid not null

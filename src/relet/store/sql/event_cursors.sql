@@ -40,7 +40,7 @@ select e.name, e.position
 from relet.flow f join relet.job j on j.id = :job_id
 join relet.event e on e.name = :event and e.position > coalesce(
     (select c.event_position from relet.step c where c.job_id = :job_id and c.round = 0 and c.name = :name and c.key = ''),
-    relet.flow_mark(), 0)
+    relet.event_search_start())
 where f.job_id = :job_id and (relet.event_reaches() or exists (
     select 1 from relet.step c where c.job_id = :job_id and c.round = 0 and c.name = '$each:' || e.name and c.key = 'backlog'))
 order by e.position limit 1;

@@ -9,14 +9,15 @@ where e.said_at < relet.now_us() - :older_us limit 1;
 
 -- name: event_horizon
 -- Return for each task the lowest mark of its jobs that may still wait for events, and the earliest start among those
--- without a mark. The task is null for jobs that are known to be flows, and in the row with the current number and
--- time. An undo job waits for no events, and an undone flow takes a new mark if it is retried. An ended flow
+-- without a mark or from an outbox. The task is null for jobs that are known to be flows, and in the row with the current
+-- number and time. An undo job waits for no events, and an undone flow takes a new mark if it is retried. An ended flow
 -- counts until its rerun has started.
 select null, relet.event_mark(), relet.now_us()
 union all
-select m.task, min(m.mark), min(case when m.mark is null then m.since_at end)
+select m.task, min(m.mark), min(case when m.mark is null or m.since_at = m.events_since_at then m.since_at end)
 from (select case when f.job_id is null then j.task end as task,
-             relet.flow_mark() as mark, coalesce(f.since_at, j.created_at) as since_at
+             relet.flow_mark() as mark, relet.events_since_at() as events_since_at,
+             coalesce(f.since_at, relet.events_since_at(), j.created_at) as since_at
       from (select p.job_id from relet.waiting p
             union all select p.job_id from relet.scheduled p
             union all select p.job_id from relet.ready p
@@ -27,7 +28,7 @@ from (select case when f.job_id is null then j.task end as task,
       where f.undoes is null and coalesce(f.released, 0) = 0) m
 group by m.task
 union all
-select null, relet.flow_mark(), case when relet.flow_mark() is null then f.since_at end
+select null, relet.flow_mark(), case when relet.flow_mark() is null then f.since_at else relet.flow_events_since() end
 from relet.flow f join relet.job j on j.id = f.job_id where f.job_id in relet.flows_before_reruns();
 
 -- name: event_unneeded

@@ -5,10 +5,27 @@
 -- starts a round without taking a new mark.
 case when coalesce(f.marked_round, 1) = coalesce(f.round, 1) then j.event_mark end;
 
+-- name: events_since_at
+-- The option `events_since_at` of the job `j`, or null.
+case when json_valid(j.options) then json_extract(j.options, '$.events_since_at') end;
+
+-- name: flow_events_since
+-- When the flow `f` with the job `j` was written to an outbox. Null if it was not, or if a new round has moved its mark.
+case when f.since_at < j.created_at and f.since_at = relet.events_since_at() then f.since_at end;
+
+-- name: event_search_start
+-- A position before all events named `:event` that reach the flow `f` with the job `j` (index event_named). A position
+-- is never lower than its number, so this is usually the mark. The subtraction keeps the planner from event_positions.
+coalesce(case when relet.flow_events_since() is not null then
+             (select min(b.position - 1) from relet.event b
+              where b.name = :event and b.said_at > f.since_at and b.position - 1 < j.event_mark) end,
+         relet.flow_mark(), 0);
+
 -- name: event_reaches
 -- Whether the event `e` was committed after the flow `f` with the job `j` was enqueued. Within one transaction the order
--- of the calls decides. Without a mark, the clock decides.
+-- of the calls decides. Without a mark, the clock decides. It also decides for the time that a flow spent in an outbox.
 case when relet.flow_mark() is null then (e.said_at, e.id) > (f.since_at, f.job_id)
+     when e.said_at > relet.flow_events_since() then true
      when e.tx = j.event_tx then coalesce(e.call_number, e.number) > j.event_mark
      else e.number > j.event_mark end;
 
@@ -66,15 +83,14 @@ where e.said_at <= coalesce(s.due_at, e.said_at) and f.released = 0
 limit :limit;
 
 -- name: step_answer_event
--- Answer a wait with the first event that matches it (index event_positions). A position is never lower than its number,
--- so the search can start at the mark. A mailbox must not skip an event, so it also takes a late event that precedes
--- one that came in time.
+-- Answer a wait with the first event that matches it (index event_positions). A mailbox must not skip an event, so it
+-- also takes a late event that precedes one that came in time.
 update relet.step
 set state = 'done', value = a.value, said_by = a.said_by, said_at = a.said_at, event_id = a.id, event_position = a.position,
     ended_at = relet.now_us(), pending = :pending
 from (select e.id, e.value, e.said_by, e.said_at, e.position
       from relet.step s join relet.flow f on f.job_id = s.job_id join relet.job j on j.id = :job_id
-      join relet.event e on e.name = :event and e.position > coalesce(s.event_position, relet.flow_mark(), 0)
+      join relet.event e on e.name = :event and e.position > coalesce(s.event_position, relet.event_search_start())
       where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key and s.state = 'open'
         and relet.event_is_for_wait()
         and (e.said_at <= coalesce(s.due_at, e.said_at) or s.name <> e.name and exists (
@@ -112,6 +128,11 @@ where id = :child_id;
 insert into relet.flow (job_id, round, since_at, released, round_mark)
 select :child_id, 1, f.since_at, 0, f.round_mark from relet.flow f where f.job_id = :job_id
 on conflict do nothing;
+
+-- name: events_share_since
+-- Return the child, its options and its parent's time in the outbox, if the parent came through one.
+select c.id, c.options, f.since_at from relet.flow f join relet.job j on j.id = :job_id join relet.job c on c.id = :child_id
+where f.job_id = :job_id and relet.flow_events_since() is not null;
 
 -- name: events_share_cursors
 -- Copy the cursors of waits, so that the child does not receive the events that its parent's last round has used.

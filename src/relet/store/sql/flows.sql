@@ -11,7 +11,8 @@ where r.job_id = w.column1 and +r.session_id = w.column2 and r.epoch = w.column3
 
 -- name: flow_begin
 insert into relet.flow (job_id, round, since_at, released)
-select j.id, 1, j.created_at, 0 from (values (:job_id)) w cross join relet.job j where j.id = w.column1
+select j.id, 1, coalesce(relet.events_since_at(), j.created_at), 0
+from (values (:job_id)) w cross join relet.job j where j.id = w.column1
 on conflict do nothing;
 
 -- name: flow_flag

@@ -6,6 +6,11 @@ insert into relet.once (scope, key, request, job_id, created_at) values ('outbox
 on conflict (scope, key) do nothing
 returning key;
 
+-- name: outbox_event
+-- Store a relayed event with the time of its call, so that it does not reach the flows that followed it into the outbox.
+insert into relet.event (id, name, value, said_at, said_by, told) values (:id, :name, :value, :said_at, :by, 0)
+on conflict do nothing;
+
 -- name: outbox_reports
 -- The subtraction keeps the planner from using the index of expiry times.
 select v.value from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0;

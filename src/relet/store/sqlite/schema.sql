@@ -366,7 +366,7 @@ create table relet_end_notice (
 ) without rowid, strict;
 create index relet_end_notice_due on relet_end_notice (task, due_at);
 
--- The idempotency keys of enqueues. A row is deleted with its job.
+-- The idempotency keys of enqueues, and the ids of duplicates from an outbox ("alias:…"). A row is deleted with its job.
 create table relet_idempotency_key (
     key text not null primary key,       -- A hash of the task's name and the caller's key.
     job_id blob not null

@@ -7,8 +7,10 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, InterfaceError, OperationalError, connections, transaction
+from django.db.models.signals import post_migrate, pre_migrate
 
 from relet.errors import UsageError
+from relet.introspection.django import wrap_commit_hooks
 from relet.logs import get_logger
 from relet.store.db.statements import rename
 from relet.store.external_tx.application import (
@@ -20,7 +22,9 @@ from relet.store.external_tx.application import (
 )
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
 from relet.store.external_tx.location import StoreLocation
+from relet.store.external_tx.outbox import TABLE
 from relet.store.external_tx.transactions import kind_of
+from relet.store.port.outbox import OutboxEntry
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -37,13 +41,27 @@ class Database(ApplicationDatabase):
     - `name`: needed only if several Relet stores share this database. Give each a different one.
     """
 
-    migration_advice = 'Add "relet.contrib.django.atomic" to INSTALLED_APPS, and run: manage.py migrate.'
+    migration_advice = 'Add "relet.contrib.django.atomic" to INSTALLED_APPS, and run: manage.py migrate relet_atomic.'
     statement_error = Error
 
     def __init__(self, app: App, alias: str = DEFAULT_DB_ALIAS, *, name: str = "") -> None:
         super().__init__(name)
         self.alias = alias
+        self._app = app
+        self._is_migrating = False
         app._add_database(self)
+        pre_migrate.connect(self._note_migration)
+        post_migrate.connect(self._note_migration)
+
+    def _note_migration(self, signal: object, **_details: object) -> None:
+        self._is_migrating = signal is pre_migrate
+
+    def defer_if_no_outbox(self, tx: Any, entry: OutboxEntry) -> bool:
+        if not self._is_migrating or TABLE in tx.introspection.table_names():
+            return False
+        app = self._app
+        tx.on_commit(lambda: app._write_event(entry.event) if entry.event else app._commit(entry.jobs, entry.batches))
+        return True
 
     def begin(self, bound: object | None) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
         return _Transaction(self, connections[self.alias])
@@ -93,7 +111,7 @@ class _Transaction(AtomicTransaction):
         self._is_open = True
         self._confirm: Callable[[], None] = lambda: None
         if not self.is_nested:
-            connection.on_commit(self._on_committed)  # This comes before the task's own hooks, which may raise.
+            connection.on_commit(self._on_committed)  # This comes before the task's own hooks.
 
     def flush(self) -> None:
         """Do nothing, because Django holds no changes back."""
@@ -101,12 +119,9 @@ class _Transaction(AtomicTransaction):
     def commit(self, confirm: Callable[[], None]) -> None:
         self._confirm = confirm
         self._is_open = False
-        try:
-            self._block.__exit__(None, None, None)
-        except Exception:
-            if not self.is_committed:
-                raise
-            _LOG.exception("an on_commit hook has failed. The atomic task's writes are committed, so it has succeeded.")
+        if not self.is_nested:
+            wrap_commit_hooks(self.connection, _run_commit_hook)
+        self._block.__exit__(None, None, None)
         if self.is_nested:
             self._on_committed()
 
@@ -118,6 +133,14 @@ class _Transaction(AtomicTransaction):
         if self._is_open:
             self._is_open = False
             self._block.__exit__(Exception, None, None)
+
+
+def _run_commit_hook(hook: Callable[[], object]) -> None:
+    """Log a hook's error. Django would skip the remaining hooks, and no retry of the task would run them."""
+    try:
+        hook()
+    except Exception:  # noqa: BLE001  the task has committed, whatever its hook raises
+        _LOG.exception("an on_commit hook has failed. The atomic task's writes are committed, so it has succeeded.")
 
 
 def _is_in_transaction(connection: Any) -> bool:

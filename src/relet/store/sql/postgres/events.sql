@@ -10,3 +10,7 @@ update relet.event e set position = p.position
 from (select o.id, nextval('relet.event_seq') as position
       from (select u.id from relet.event u where u.delivered is null and u.position is null order by u.number) o) p
 where e.id = p.id;
+
+-- name: events_since_at
+-- A cast to JSON would fail on unreadable options.
+cast(substring(j.options from '"events_since_at":([0-9]+)') as bigint);

@@ -44,8 +44,9 @@ where relet.step.state = 'open';
 
 -- name: flow_begin
 insert into relet.flow (job_id, round, since_at, released)
-select w.job_id, 1, j.created_at, 0
-from unnest(:job_ids) as w(job_id) cross join lateral (select j.created_at from relet.job j where j.id = w.job_id limit 1) j
+select w.job_id, 1, coalesce(relet.events_since_at(), j.created_at), 0
+from unnest(:job_ids) as w(job_id)
+cross join lateral (select j.created_at, j.options from relet.job j where j.id = w.job_id limit 1) j
 on conflict do nothing;
 
 -- name: flow_flag
@@ -70,9 +71,9 @@ firsts as materialized (
     select array_agg(a.job_id) as job_ids from asked a where a.stands and a.first = 1),
 begun as (
     insert into relet.flow (job_id, round, since_at, released)
-    select f.job_id, 1, j.created_at, 0
+    select f.job_id, 1, coalesce(relet.events_since_at(), j.created_at), 0
     from unnest((select job_ids from firsts)) as f(job_id)
-    cross join lateral (select j.created_at from relet.job j where j.id = f.job_id limit 1) j
+    cross join lateral (select j.created_at, j.options from relet.job j where j.id = f.job_id limit 1) j
     on conflict do nothing),
 flagged as (
     update relet.running r set flags = r.flags | 512 where r.job_id = any((select job_ids from firsts)::uuid[])),
