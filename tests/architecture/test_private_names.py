@@ -27,6 +27,7 @@ INTERNAL = {
     "_adapter",
     "_add_database",
     "_binding",
+    "_commit",
     "_databases",
     "_direct_fn",
     "_implicit_transaction",
@@ -35,6 +36,7 @@ INTERNAL = {
     "_queues_counting_calls",
     "_resolve_transaction",
     "_uses_override_store",
+    "_write_event",
     "_write_jobs",
 }
 """Members of `App`, `Task` and `Flow` that are hidden from users, but shared by Relet's modules."""

@@ -4,7 +4,7 @@ import os
 import signal
 from pathlib import Path
 
-from celery import exceptions
+from celery import exceptions, signals
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import sessionmaker
 
@@ -80,16 +80,18 @@ if os.environ.get("SHOP_DIES"):
     link.run = die_once_after_the_commit(link.run)
 
 
-class DiesAfterSending(app.Task):
+class OwnCall(app.Task):
     def __call__(self, *args, **kwargs):
         return super().__call__(*args, **kwargs)
 
-    def on_success(self, *_):
-        die_once_after_the_commit(int)()
+
+def die_once_after_sending(**_):
+    die_once_after_the_commit(int)()
 
 
-@app.task(shared=False, name="paying", atomic=db, bind=True, base=DiesAfterSending)
+@app.task(shared=False, name="paying", atomic=db, bind=True, base=OwnCall)
 def paying(self):
     write("payment")
     if not self.request.retries:
         raise self.retry(countdown=0)
+    signals.after_task_publish.connect(die_once_after_sending)

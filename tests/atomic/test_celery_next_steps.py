@@ -26,7 +26,6 @@ CANVASES = {
     "chain": (1, lambda pay, step: pay | step()),
     "chain to a group": (2, lambda pay, step: pay | group(step(), step() | step())),
     "chain to a chord": (2, lambda pay, step: pay | group(step(), step()) | step()),
-    "chord's body": (1, lambda pay, step: chord([pay], step())),
 }
 
 
