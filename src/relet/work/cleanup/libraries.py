@@ -8,7 +8,6 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncGenerator, Generator
 from contextlib import nullcontext, suppress
-from threading import Thread
 from typing import TYPE_CHECKING
 
 from relet.app.tasks.hooks import Hook
@@ -16,7 +15,6 @@ from relet.integrations import Integration
 from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django
 
 if TYPE_CHECKING:
-    from relet.work.cleanup.sqlalchemy_pools import LoopPools
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
 
 _NO_SESSIONS = nullcontext()
@@ -25,12 +23,6 @@ _SESSION_CLEANUP = Integration(
     requires="SQLAlchemy 1.4 or newer",
     uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy_sessions:SessionTracker"),
 )
-
-
-class TaskThread(Thread):
-    """A worker's thread that runs tasks. Its event loop, if it has one, shares no SQLAlchemy connection with another."""
-
-    pools: LoopPools | None = None
 
 
 class RunLibraries:

@@ -18,7 +18,7 @@ from sqlalchemy.engine import Dialect, Engine
 from sqlalchemy.pool import Pool, QueuePool
 
 from relet.runtime.forksafe import ProcessLock
-from relet.work.cleanup.libraries import TaskThread
+from relet.work.cleanup.task_thread import TaskThread
 
 LOOP_BOUND_DRIVERS = ("asyncpg", "aiomysql", "asyncmy")
 

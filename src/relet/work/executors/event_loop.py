@@ -20,7 +20,7 @@ from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.current import RUNNING
-from relet.work.cleanup.libraries import TaskThread
+from relet.work.cleanup.task_thread import TaskThread
 from relet.work.runs.continuous import run_passes_on_loop
 from relet.work.runs.run import Run
 

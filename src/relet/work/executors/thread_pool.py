@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, cast
 
 from relet.app.tasks.awaitables import set_result_awaiter
 from relet.context.context import enter
-from relet.work.cleanup.libraries import TaskThread, close_thread_connections, has_sqlalchemy
+from relet.work.cleanup.libraries import close_thread_connections, has_sqlalchemy
+from relet.work.cleanup.task_thread import TaskThread
 from relet.work.runs.continuous import run_passes
 from relet.work.runs.run import Run
 

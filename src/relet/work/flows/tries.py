@@ -35,7 +35,8 @@ from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate
-from relet.work.cleanup.libraries import TaskThread, close_thread_connections, session_cleanup
+from relet.work.cleanup.libraries import close_thread_connections, session_cleanup
+from relet.work.cleanup.task_thread import TaskThread
 from relet.work.flows.journal import Journal
 from relet.work.flows.prepare import StepWork, own_arguments
 from relet.work.runs.run import Run, RunStop

@@ -1,0 +1,13 @@
+"""The class of the threads in which a worker runs tasks."""
+
+from __future__ import annotations
+
+from threading import Thread
+from typing import Any
+
+
+class TaskThread(Thread):
+    """Marks a thread whose event loop, if it has one, must share no SQLAlchemy connection with another loop."""
+
+    pools: Any = None
+    """The `LoopPools` of that loop (see `sqlalchemy_pools.py`)."""
