@@ -16,7 +16,8 @@ from pprint import pformat
 import pytest
 from sqlalchemy import event
 
-from tests.atomic.orms import ORMS, SCOPED_ORMS, DjangoShop
+from tests.app.test_django import use_database
+from tests.atomic.orms import ORMS, SCOPED_ORMS, DjangoShop, django_settings
 from tests.atomic.programs import ERRORS, TAKEN, Base, DjangoInterpreter, SessionInterpreter, random_program
 from tests.support.tiers import SCALE
 
@@ -59,9 +60,14 @@ def run_program(shop, send, prefix, program, *, is_atomic):
     return plain.rolled_back_jobs  # Difference 3.
 
 
-def begin_before_savepoints(shop):
-    """Apply SQLAlchemy's advice for sqlite3, without which the release of a plain task's first savepoint commits."""
-    if shop.url.startswith("sqlite") and not isinstance(shop, DjangoShop):
+def begin_immediately_on_sqlite(shop):
+    """Apply each ORM's advice for SQLite, without which the plain tasks would be wrong.
+
+    In Django, a write after a read would not wait for the relay. In SQLAlchemy, releasing a first savepoint would commit.
+    """
+    if isinstance(shop, DjangoShop):
+        use_database(**django_settings(shop.url), OPTIONS={"transaction_mode": "IMMEDIATE"})
+    else:
         engine = getattr(shop.engine, "sync_engine", shop.engine)
         event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("begin immediate"))
 
@@ -75,7 +81,8 @@ def named(prefix, names):
 def test_random_programs_leave_the_same_rows_and_jobs_when_they_are_atomic(shop, seed):
     Base.metadata.create_all(shop.outside)
     shop.sql(f"insert into program_row values ('{TAKEN}')")
-    begin_before_savepoints(shop)
+    if shop.url.startswith("sqlite"):
+        begin_immediately_on_sqlite(shop)
     numbers = range(seed * PROGRAMS_PER_SEED, (seed + 1) * PROGRAMS_PER_SEED)
 
     @shop.app.task(queue="unserved")

@@ -87,11 +87,18 @@ def test_atomic_task_is_warned_only_if_it_succeeds_after_an_accident(shop, t, ca
     check_warning(caplog, remedy)
 
 
-@pytest.mark.parametrize(("writes", "remedy"), [(False, WITHOUT_COMMIT), (True, "")])
-def test_flask_request_may_abandon_a_row_together_with_its_job(app, tmp_path, caplog, writes, remedy):
-    with closing(FlaskShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop, shop.site.app_context():
-        play(shop, shop.scoped, "write" if writes else "read")
-        shop.ship.options(tx=shop.scoped).enqueue()
+@pytest.mark.parametrize(("status", "remedy"), [(200, WITHOUT_COMMIT), (400, "")])
+@pytest.mark.parametrize("steps", ["read", "write", "write commit write"])
+def test_flask_request_is_warned_only_if_it_succeeds(app, tmp_path, caplog, steps, status, remedy):
+    with closing(FlaskShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop:
+
+        @shop.site.post("/")
+        def order():
+            play(shop, shop.scoped, steps)
+            shop.ship.options(tx=shop.scoped).enqueue()
+            return "", status
+
+        assert shop.site.test_client().post("/").status_code == status
 
     check_warning(caplog, remedy)
 

@@ -46,6 +46,36 @@ def test_scoped_session_writes_once_although_the_task_commits_and_removes_it(sho
     assert (job.state, shop.entries()) == ("succeeded", ["committed", "pending"])
 
 
+def test_removal_detaches_objects_and_rolls_back_only_after_an_exception(shop, t):
+    Base.metadata.create_all(shop.outside)
+
+    async def transfer_async():
+        try:
+            raise Declined
+        finally:
+            await shop.scoped.remove()
+
+    def transfer():
+        try:
+            raise Declined
+        finally:
+            shop.scoped.remove()
+
+    @shop.task(retry=1)
+    def pay() -> None:
+        shop.scoped.add(Row(name="debit"))
+        with suppress(Declined):
+            shop.wait(transfer_async()) if shop.db.is_async else transfer()
+        shop.scoped.add(row := Row(name="declined"))
+        shop.wait(shop.scoped.remove())
+        row.name = "changed while detached"
+
+    pay.enqueue()
+    t.run_until_idle()
+
+    assert rows(shop) == ["declined"]
+
+
 def test_atomic_task_shares_its_session_with_one_that_it_calls(shop, t):
     @shop.task()
     def book() -> None:
@@ -84,6 +114,7 @@ def test_concurrent_asyncio_task_keeps_its_own_session(app, t, tmp_path):
 
 def test_flask_task_runs_the_sessions_listeners_and_leaves_the_callers_session(flask_shop, t):
     shop = flask_shop
+    shop.opens_context = True
     flushed = []
     event.listen(shop.scoped, "before_flush", lambda session, *_: flushed.extend(row.name for row in session.new))
     pay = shop.task()(lambda: shop.scoped.add(Row(name="payment")))
@@ -124,20 +155,57 @@ def test_flask_task_can_open_application_contexts(flask_shop, context):
     assert (rows(shop), len(shop.jobs())) == (["committed False", "pending False"], 1)
 
 
-def test_rollback_in_a_nested_context_leaves_the_rows_of_the_outer_one(flask_shop, t):
+@pytest.mark.parametrize(
+    ("inner", "outer", "kept"),
+    [
+        ("commit", "commit", ["first", "inner", "outer"]),
+        ("raise", "commit", ["first", "outer"]),
+        ("flush", "rollback", ["first"]),
+        ("rollback", "commit", None),
+        ("commit", "rollback", None),
+    ],
+)
+def test_context_inside_uncommitted_work_leaves_the_plain_rows_or_fails(flask_shop, t, inner, outer, kept):
     shop = flask_shop
+    shop.opens_context = True
 
     @shop.task(retry=1)
     def pay() -> None:
-        with shop.site.app_context():
-            shop.scoped.add(Row(name="payment"))
-            with shop.site.app_context():
-                shop.scoped.rollback()
+        shop.scoped.add(Row(name="first"))
+        shop.scoped.commit()
+        shop.scoped.add(Row(name="outer"))
+        with suppress(Declined), shop.site.app_context():
+            assert shop.scoped.get(Row, "first")
+            shop.scoped.add(Row(name="inner"))
+            if inner == "raise":
+                raise Declined
+            getattr(shop.scoped, inner)()
+        getattr(shop.scoped, outer)()
 
     pay.enqueue()
     t.run_until_idle()
 
-    assert rows(shop) == ["payment"]
+    assert rows(shop) == (kept or [])
+    assert t.result(pay).ok if kept else "Commit before you open" in t.result(pay).error
+
+
+def test_end_of_a_context_detaches_only_its_own_objects(flask_shop, t):
+    shop = flask_shop
+    shop.opens_context = True
+    shop.sql("insert into program_row values ('outer'), ('inner')")
+
+    @shop.task(retry=1)
+    def pay() -> None:
+        outer = shop.scoped.get(Row, "outer")
+        with shop.site.app_context():
+            inner = shop.scoped.get(Row, "inner")
+        assert shop.scoped.get(Row, "inner") is not inner
+        outer.name = f"saw {inner.name}"
+
+    pay.enqueue()
+    t.run_until_idle()
+
+    assert rows(shop) == ["inner", "saw inner"]
 
 
 @pytest.mark.parametrize(("caller_writes", "kept"), [(False, ["payment"]), (True, [])])

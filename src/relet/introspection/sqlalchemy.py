@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
@@ -67,3 +67,10 @@ def flask_engine(extension: Any) -> Engine | None:
     except RuntimeError:
         of_each_application = list(extension._app_engines.values())
         return of_each_application[-1].get(None) if of_each_application else None
+
+
+def expunge_only(session: Session, objects: Iterable[object]) -> None:
+    """Detach these objects from a session. Its `expunge` would also detach the objects that they cascade to."""
+    from sqlalchemy.orm.attributes import instance_state
+
+    session._expunge_states([instance_state(each) for each in objects])

@@ -34,8 +34,7 @@ _LOCKED_OUT = (
 )
 _UNCOMMITTED_IN_FLASK = (
     "An atomic task has written through a session of Flask-SQLAlchemy that is not the task's, so those rows would be "
-    "lost. Nothing was committed. Create the Database from Flask's own session: Database(app, db.session). If the task "
-    "opens another application context, commit before that."
+    "lost. Nothing was committed. Create the Database from Flask's own session: Database(app, db.session)."
 )
 
 

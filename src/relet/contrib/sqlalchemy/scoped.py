@@ -10,12 +10,17 @@ import asyncio
 import sys
 from contextlib import suppress
 from threading import get_ident
-from typing import Any
+from typing import Any, NamedTuple
 
-from sqlalchemy.orm import Session
+from sqlalchemy import event
+from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.util import IdentitySet
 
 from relet.contrib.sqlalchemy.task_session import is_failure
+from relet.errors import UsageError
+from relet.introspection.sqlalchemy import autobegin, expunge_only
 from relet.store.external_tx.application import atomic_transaction
+from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun
 from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows
 
@@ -46,9 +51,7 @@ class TaskRegistry:
 
     def clear(self) -> None:
         scopes = self._task_scopes()
-        if scopes and scopes.has_current():
-            scopes.leave()
-        else:
+        if not (scopes and scopes.has_current()):
             self.usual.clear()
 
     def current_scope(self) -> object:
@@ -62,46 +65,112 @@ class TaskRegistry:
         return scopes if scopes and scopes.registry is self else None
 
 
+class _OpenedScope(NamedTuple):
+    """What the scope around it had when a task opened a scope."""
+
+    error: BaseException | None
+    """The exception that was being handled."""
+    objects: IdentitySet
+    guarded: SessionTransaction | None
+    savepoint: SessionTransaction | None
+    """Separates the new scope from the outer one's uncommitted rows, if there are any."""
+
+
 class TaskScopes:
     """The scopes that share the session of one atomic task."""
 
     def __init__(self, registry: TaskRegistry, session: Any) -> None:
         self.registry = registry
         self.session = session
+        self._session: Session = blocking(session)
         self._caller = _thread_and_task()
         self._first = registry.current_scope()
-        self._opened: dict[object, BaseException | None] = {}
-        """The scopes that the task has opened, each with the exception that was being handled at the time."""
+        self._first_error = sys.exception()
+        self._opened: dict[object, _OpenedScope] = {}
+        self._guarded: SessionTransaction | None = None
+        """A transaction whose rollback would undo more or less than it would if each scope had its own session."""
+        self._has_wrong_rollback = False
+        vars(self._session)["relet_close"] = self._close
+        event.listen(self._session, "after_commit", self._on_commit)
+        event.listen(self._session, "after_transaction_end", self._on_end)
+
+    def check(self) -> None:
+        """Raise UsageError if sharing the session has changed which rows the task leaves."""
+        if self._has_wrong_rollback:
+            raise UsageError(
+                "An atomic task has opened another application context or session scope while it had uncommitted rows, "
+                "and has then rolled back. Both scopes share one transaction, so that would leave the wrong rows. "
+                "Nothing was committed. Commit before you open the other scope."
+            )
 
     def has_current(self) -> bool:
         scope = self.registry.current_scope()
         return scope == self._first or scope in self._opened
 
     def enter(self) -> bool:
-        """Return whether the current scope gets the task's session.
-
-        It does not if its rollback could undo another scope's rows. It then has its usual session, which cannot commit.
-        """
+        """Return whether the current scope gets the task's session. If not, it has its usual one, which cannot commit."""
         if self.has_current():
             return True
-        is_concurrent = _thread_and_task() != self._caller
-        if is_concurrent or self.registry.usual.has() or has_uncommitted_rows(blocking(self.session)):
+        if _thread_and_task() != self._caller or self.registry.usual.has():
             return False
-        self._opened[self.registry.current_scope()] = sys.exception()
+        session = self._session
+        has_work = has_uncommitted_rows(session) or (session.in_transaction() and not is_autobegun(session))
+        can_execute = session is self.session  # An async session would have to be awaited.
+        if has_work and not can_execute:
+            return False
+        scope = self.registry.current_scope()
+        # Record the scope first, because the session's listeners may ask for the session again.
+        opened = self._opened[scope] = _OpenedScope(sys.exception(), IdentitySet(session), self._guarded, None)
+        if has_work:
+            self._opened[scope] = opened._replace(savepoint=session.begin_nested())
+            self._guarded = session.get_transaction()
+        elif can_execute and session.in_transaction():
+            _commit_without_expiring(session)  # A rollback in the new scope must not release the outer one's locks.
         return True
 
-    def leave(self) -> None:
-        """End a scope that the task has opened, and keep its writes unless an exception has ended it."""
+    def _close(self, error: BaseException | None) -> None:
+        """Detach the current scope's objects as `close()` does, but keep its writes unless an exception has ended it."""
         scope = self.registry.current_scope()
-        if scope not in self._opened or not isinstance(self.session, Session):  # An async one cannot be awaited here.
+        if scope not in self._opened:
+            if self._has_work_to_keep(has_failed=error is not self._first_error and is_failure(error)):
+                self._session.flush()
+                self._session.expunge_all()
+            else:
+                self._session.reset()
             return
-        error = sys.exception()
-        if self._opened.pop(scope) is not error and is_failure(error):
-            self.session.rollback()
-        elif is_autobegun(self.session):
-            _commit_without_expiring(self.session)
-        if self._first is None and not self._opened:
-            self.session.expunge_all()  # No other scope uses these objects.
+        opened = self._opened[scope]
+        try:
+            self._close_opened(opened, has_failed=error is not opened.error and is_failure(error))
+        finally:
+            del self._opened[scope]
+
+    def _close_opened(self, opened: _OpenedScope, *, has_failed: bool) -> None:
+        session = self._session
+        savepoint = opened.savepoint if opened.savepoint is session.get_nested_transaction() else None
+        if keeps := self._has_work_to_keep(has_failed=has_failed):
+            savepoint.commit() if savepoint else _commit_without_expiring(session)
+        expunge_only(session, IdentitySet(session) - opened.objects)
+        if not keeps:
+            (savepoint or session).rollback()
+        if savepoint:
+            self._guarded = opened.guarded
+        elif opened.savepoint or opened.guarded:  # The outer scope's rows are committed, so it cannot undo them.
+            autobegin(session)
+            self._guarded = session.get_transaction()
+
+    def _has_work_to_keep(self, *, has_failed: bool) -> bool:
+        session = self._session
+        if has_uncommitted_rows(session) or self._guarded is not None:
+            return session.is_active and not has_failed
+        return session.is_active and bool(jobs_of(session).enqueues)
+
+    def _on_commit(self, session: Session) -> None:
+        if not session.in_nested_transaction():
+            self._guarded = None
+
+    def _on_end(self, _session: Session, transaction: SessionTransaction) -> None:
+        if transaction is self._guarded:
+            self._has_wrong_rollback = True
 
 
 def _commit_without_expiring(session: Session) -> None:

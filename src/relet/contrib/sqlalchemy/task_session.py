@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import lru_cache, partial
@@ -9,6 +10,7 @@ from typing import Any
 
 from sqlalchemy import Connection
 
+from relet.contrib.sqlalchemy.engines import in_greenlet
 from relet.introspection.sqlalchemy import as_if_flushing
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun, is_flask_session
@@ -23,15 +25,15 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool) -> Ge
     inner = blocking(session)
     jobs_of(inner).is_atomic = True
     # `with` looks its methods up in the class, so attributes of the instance would not do.
-    usual_class = inner.__class__
-    inner.__class__ = _blocking_subclass(usual_class)
+    usual_classes = inner.__class__, session.__class__
+    inner.__class__ = _blocking_subclass(inner.__class__)
     inner.relet_connection = connection
     if is_async:
         session.__class__ = _async_subclass(session.__class__)
     try:
         yield session
     finally:
-        inner.__class__ = usual_class
+        inner.__class__, session.__class__ = usual_classes
         inner.close()
 
 
@@ -50,7 +52,10 @@ def _blocking_subclass(base: Any) -> type:
             return base.begin(self, nested)
 
         def close(self: Any) -> None:
-            """Keep what is pending, such as an enqueue after the last commit, unless a failed flush has undone it."""
+            self.relet_close(sys.exception())
+
+        def relet_close(self: Any, _error: BaseException | None) -> None:
+            """Keep what is pending, unless a failed flush has undone it. `TaskScopes` replaces this method."""
             if not self.is_active:
                 self.reset()
 
@@ -65,6 +70,9 @@ def _blocking_subclass(base: Any) -> type:
 @lru_cache(16)
 def _async_subclass(base: Any) -> type:
     class AsyncTaskSession(base):
+        async def close(self: Any) -> None:
+            await in_greenlet(self.sync_session.relet_close, sys.exception())  # The greenlet cannot see the exception.
+
         async def __aexit__(self: Any, kind: object, error: BaseException | None, traceback: object) -> Any:
             if is_failure(error):
                 await self.reset()

@@ -60,6 +60,8 @@ class TaskTransaction(AtomicTransaction):
         if self.scopes is None or self._blocking_session.in_transaction():
             self._blocking_session.commit()
         self.others.check()
+        if self.scopes is not None:
+            self.scopes.check()
         jobs_of(self._blocking_session).warn_of_dropped()
 
     def commit(self, confirm: Callable[[], None]) -> None:

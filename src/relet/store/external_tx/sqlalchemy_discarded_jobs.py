@@ -9,13 +9,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, Protocol
 
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction
 
 from relet.logs import get_logger
-from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async, is_autobegun, is_flask_session
+from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async, is_autobegun
 from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows, watch_writes
 
 _LOG = get_logger("relet.enqueue")
@@ -23,9 +24,20 @@ _ATTRIBUTE = "relet_jobs"
 
 
 class Block(Protocol):
-    """A block of `app.bind`."""
+    """A block of `app.bind`, or a request."""
 
     has_failed: bool
+
+
+@dataclass
+class _FlaskRequest:
+    """Learns how a request ends. Flask closes its session when it has already turned an exception into a response."""
+
+    has_failed: bool = False
+
+    def note_response(self, response: Any) -> Any:
+        self.has_failed = response.status_code >= HTTPStatus.BAD_REQUEST
+        return response
 
 
 @dataclass
@@ -94,12 +106,20 @@ def note_enqueue(tx: Any, subjects: Iterable[str], block: Block | None) -> None:
     # Asking the session takes time in proportion to its pending objects, so a loop of enqueues asks only once.
     has_rows = (previous is not None and previous.follows_rows) or has_uncommitted_rows(session)
     follows_commit = (jobs.has_committed or jobs.is_atomic) and is_autobegun(session) and not has_rows
-    # These sessions are closed out of sight of the exception that ends a request, so only `app.bind` notices it.
-    may_hide_failure = block is None and (is_async(tx) or is_flask_session(session))
-    warns_on_close = not (jobs.is_atomic or (has_rows and may_hide_failure))
+    if (flask := sys.modules.get("flask")) and flask.has_request_context() and not jobs.is_atomic and block is None:
+        block = (previous and previous.block) or _watch_request(flask)
+    # An async session is closed in another asyncio task, which does not see the exception that ends a request.
+    may_hide_failure = block is None and is_async(tx) and has_rows and not jobs.has_committed
+    warns_on_close = not (jobs.is_atomic or may_hide_failure)
     enqueue = _Enqueue(set(subjects), transaction, has_rows, follows_commit, warns_on_close, block)
     if enqueue != previous:
         jobs.enqueues.append(enqueue)
+
+
+def _watch_request(flask: Any) -> Block:
+    request = _FlaskRequest()
+    flask.after_this_request(request.note_response)
+    return request
 
 
 def _innermost_transaction(session: Session) -> SessionTransaction | None:

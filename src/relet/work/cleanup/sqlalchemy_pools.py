@@ -12,7 +12,7 @@ import functools
 from collections.abc import AsyncGenerator
 from threading import current_thread
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from sqlalchemy.engine import Dialect, Engine
 from sqlalchemy.pool import Pool, QueuePool
@@ -23,6 +23,7 @@ from relet.work.cleanup.task_thread import TaskThread
 LOOP_BOUND_DRIVERS = ("asyncpg", "aiomysql", "asyncmy")
 
 _LOCK = ProcessLock()
+_LOOPS: WeakValueDictionary[asyncio.AbstractEventLoop, LoopPools] = WeakValueDictionary()
 _OWNERS: WeakKeyDictionary[Pool, LoopPools | None] = WeakKeyDictionary()
 """The worker's loop that uses each engine's pool, or None if the application uses it."""
 
@@ -31,7 +32,6 @@ class LoopPools:
     """The pools of one event loop that runs tasks."""
 
     def __init__(self) -> None:
-        self.loop = asyncio.get_running_loop()
         self.own: dict[Dialect, Pool] = {}
         """The pools that no engine holds. An engine shares its dialect only with its copies from `execution_options`."""
         self.lifetime = self._close_with_loop()
@@ -94,10 +94,12 @@ def _choose_pool(engine: Engine) -> Pool | None:
 def _pools_of_this_loop() -> LoopPools | None:
     from sqlalchemy.util import await_only  # A blocking application may lack the package greenlet.
 
-    thread = current_thread()
-    if not isinstance(thread, TaskThread):
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
         return None
-    if thread.pools is None or thread.pools.loop is not asyncio.get_running_loop():
-        thread.pools = LoopPools()
-        await_only(anext(thread.pools.lifetime))
-    return thread.pools
+    pools = _LOOPS.get(loop)
+    if pools is None and isinstance(thread := current_thread(), TaskThread):
+        pools = thread.pools = _LOOPS[loop] = LoopPools()
+        await_only(anext(pools.lifetime))
+    return pools

@@ -10,4 +10,4 @@ class TaskThread(Thread):
     """Marks a thread whose event loop, if it has one, must share no SQLAlchemy connection with another loop."""
 
     pools: Any = None
-    """The `LoopPools` of that loop (see `sqlalchemy_pools.py`)."""
+    """Keeps the `LoopPools` of that loop alive (see `sqlalchemy_pools.py`)."""
