@@ -80,6 +80,7 @@ def write_with_claude(lead: Lead) -> Reply:
         with urlopen(Request(f"{base_url}/v1/messages", json.dumps(body).encode(), headers), timeout=60) as response:
             reply = json.load(response)
     except HTTPError as error:
+        error.close()
         if error.code in (429, 503, 529):
             after = error.headers.get("retry-after", "")
             raise Busy(after if after.isdecimal() and after != "0" else "10") from error

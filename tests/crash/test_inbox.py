@@ -45,7 +45,9 @@ def test_jobs_inserted_by_sql_are_enqueued_exactly_once_despite_worker_crashes(s
         app.open_store().close()
     is_sqlite = shared_url.startswith("sqlite")
     prefix = "relet_" if is_sqlite else "relet."
-    db: Any = sqlite3.connect(shared_url.removeprefix("sqlite:///"), 30) if is_sqlite else psycopg.connect(shared_url)
+    db: Any = (
+        sqlite3.connect(shared_url.removeprefix("sqlite:///"), timeout=30) if is_sqlite else psycopg.connect(shared_url)
+    )
     insert = f"""with recursive k(n) as (select 1 union all select n + 1 from k where n < {ROWS})
                  insert into {prefix}inbox (task, args) select 'ship', '{{"order": {{"n": ' || n || '}}}}' from k"""
     (tmp_path / "worker.py").write_text(WORKER)

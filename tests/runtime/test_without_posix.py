@@ -14,8 +14,9 @@ PROJECT = Path(__file__).with_name("windows_project")
 
 HIDE_POSIX = """
 import asyncio, concurrent.futures.thread, logging, random, selectors, subprocess, uuid  # These need what is hidden.
-import os, select, signal, socket, sys
+import os, platform, select, signal, socket, sys
 
+platform.uname()  # It is cached for the libraries that ask later.
 sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "termios", "tty", "uvloop"]))
 windows_signals = {"SIGABRT", "SIGFPE", "SIGILL", "SIGINT", "SIGSEGV", "SIGTERM", "SIG_DFL", "SIG_IGN"}
 missing = {

@@ -103,6 +103,7 @@ def test_process_tasks_start_in_original_working_directory(any_sandbox: Sandbox)
         os.chdir(here)
 
 
+@pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
 @pytest.mark.slow
 @pytest.mark.parametrize("task", [untidy.drop, untidy.drop_async, untidy.drop_apart], ids=lambda task: task.name)
 def test_connection_leaked_by_failed_task_does_not_keep_sqlite_locked(sandbox: Sandbox, task: Any) -> None:

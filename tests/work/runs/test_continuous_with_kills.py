@@ -129,6 +129,7 @@ def test_always_running_task_moves_to_another_worker_after_a_kill_and_never_runs
         crew.start("3")
         until(both_live, pause=0.02)
         crew.workers["2"].terminate()
+        crew.workers["2"].wait(45)  # A second signal would kill it while it exits.
         until(lambda: crew.at_it("3"), pause=0.02)
         ends = {routine: ends_of(store, routine) for routine in ROUTINES}
     finally:

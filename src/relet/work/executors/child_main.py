@@ -58,7 +58,7 @@ from relet.work.registry import RegisteredTask
 from relet.work.runs.continuous import run_passes, run_passes_on_loop
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.field_check import FieldCheck
-from relet.work.runs.forked import disown
+from relet.work.runs.forked import disown, exit_if_forked
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.outcomes import failure
 from relet.work.runs.pace import Pace
@@ -373,7 +373,8 @@ class ChildJobServer:
             try:
                 if run.stop is not None:
                     raise Halted
-                return await fn(*run.args, **run.kwargs)
+                with exit_if_forked():  # In newer Pythons, a fork cannot return through its parent's event loop.
+                    return await fn(*run.args, **run.kwargs)
             finally:
                 self._interrupt = None
 

@@ -7,9 +7,10 @@ It does not save the job's result or run another job.
 from __future__ import annotations
 
 import os
+import sys
 import warnings
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager, suppress
 from typing import Any, NoReturn
 
 from relet.context import current
@@ -61,6 +62,17 @@ def disown(run: Run) -> None:
         setattr(run, name, _exit_fork)
     run.note = _discard_update
     run.begin_effects = _refuse_transaction
+
+
+@contextmanager
+def exit_if_forked() -> Generator[None]:
+    """Exit a process that was forked inside this block when it reaches the block's end."""
+    pid = os.getpid()
+    try:
+        yield
+    finally:
+        if os.getpid() != pid:
+            _exit_fork(sys.exception())
 
 
 def _exit_fork(*args: object) -> NoReturn:
