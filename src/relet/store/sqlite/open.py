@@ -90,7 +90,11 @@ def open_sqlite(url: str, clock: Clock, folder: Path | None = None) -> SqliteSto
     db = SqliteDbConnection(
         url, opener, clock, shared_memory=False, watched_file=WatchedFile(file, url), location=str(file.resolve())
     )
-    migrate(db)
+    try:
+        migrate(db)
+    except BaseException:
+        db.close()
+        raise
     store = SqliteStore(db, lambda: channel_name(file, None))
 
     def initialize_new_file() -> None:
