@@ -122,8 +122,8 @@ class TaskScopes:
         # Record the scope first, because the session's listeners may ask for the session again.
         opened = self._opened[scope] = _OpenedScope(sys.exception(), IdentitySet(session), self._guarded, None)
         if has_work:
-            self._opened[scope] = opened._replace(savepoint=session.begin_nested())
             self._guarded = session.get_transaction()
+            self._opened[scope] = opened._replace(savepoint=session.begin_nested())
         elif can_execute and session.in_transaction():
             _commit_without_expiring(session)  # A rollback in the new scope must not release the outer one's locks.
         return True
