@@ -33,7 +33,8 @@ def watch_loops(engine):
 @pytest.mark.parametrize("first", ["server", "worker"])
 @pytest.mark.parametrize("kind", ["atomic", "plain", "asyncio.run"])
 def test_requests_and_jobs_keep_their_rows_and_the_worker_closes_its_connections(app, url, kind, first):
-    engine = create_async_engine(with_driver(url, ASYNC_DRIVERS), pool_size=2, max_overflow=0, pool_pre_ping=True)
+    pings = url.startswith("postgresql")  # Older SQLAlchemy cannot ping aiomysql beside a recent PyMySQL.
+    engine = create_async_engine(with_driver(url, ASYNC_DRIVERS), pool_size=2, max_overflow=0, pool_pre_ping=pings)
     sessions = async_sessionmaker(engine)
     loops, closed = watch_loops(engine)
     db = kind == "atomic" and Database(app, sessions)
