@@ -96,12 +96,14 @@ def test_copy_of_the_job_sends_its_link_again(celery):
 
 @pytest.mark.parametrize("name", ["linked chord", "chain to a chord"])
 def test_chord_completes_if_two_runs_each_send_a_member(celery, name):
-    def die(**_):
-        raise Killed
+    def die(sender, **_):
+        if sender == "step":
+            raise Killed
 
-    job = send(celery, CANVASES[name][1])
-    signals.after_task_publish.connect(die)
+    # Celery's first send keeps the signal's list of receivers, which a later `connect` may replace.
+    signals.after_task_publish.connect(die, weak=False)
     try:
+        job = send(celery, CANVASES[name][1])
         with pytest.raises(Killed):
             run(celery, job)
     finally:
