@@ -5,6 +5,7 @@ from contextlib import closing, nullcontext, suppress
 
 import pytest
 from sqlalchemy import NullPool, create_engine, event, select
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, sessionmaker
 
 from relet.contrib.sqlalchemy import Database
@@ -74,6 +75,23 @@ def test_removal_detaches_objects_and_rolls_back_only_after_an_exception(shop, t
     t.run_until_idle()
 
     assert rows(shop) == ["declined"]
+
+
+def test_removal_keeps_any_kind_of_write_and_recovers_from_a_failed_statement(orm, app, t, pg_url):
+    with closing(orm(app, pg_url)) as shop:
+
+        @shop.task(retry=1)
+        def pay() -> None:
+            with suppress(DBAPIError):
+                shop.execute("select 1 / 0")
+            shop.wait(shop.scoped.remove())
+            shop.execute("with new as (insert into entry values ('payment')) select 1")
+            shop.wait(shop.scoped.remove())
+
+        job = pay.enqueue()
+        t.run_until_idle()
+
+        assert (job.state, shop.entries()) == ("succeeded", ["payment"])
 
 
 def test_atomic_task_shares_its_session_with_one_that_it_calls(shop, t):

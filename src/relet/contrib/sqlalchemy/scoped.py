@@ -22,7 +22,7 @@ from relet.introspection.sqlalchemy import autobegin, expunge_only
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun
-from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows
+from relet.store.external_tx.sqlalchemy_writes import has_last_statement_failed, has_uncommitted_rows
 
 
 def install_registry(scoped: Any) -> TaskRegistry:
@@ -132,7 +132,7 @@ class TaskScopes:
         """Detach the current scope's objects as `close()` does, but keep its writes unless an exception has ended it."""
         scope = self.registry.current_scope()
         if scope not in self._opened:
-            if self._has_work_to_keep(has_failed=error is not self._first_error and is_failure(error)):
+            if self._keeps_transaction(has_failed=error is not self._first_error and is_failure(error)):
                 self._session.flush()
                 self._session.expunge_all()
             else:
@@ -147,7 +147,7 @@ class TaskScopes:
     def _close_opened(self, opened: _OpenedScope, *, has_failed: bool) -> None:
         session = self._session
         savepoint = opened.savepoint if opened.savepoint is session.get_nested_transaction() else None
-        if keeps := self._has_work_to_keep(has_failed=has_failed):
+        if keeps := self._keeps_transaction(has_failed=has_failed):
             savepoint.commit() if savepoint else _commit_without_expiring(session)
         expunge_only(session, IdentitySet(session) - opened.objects)
         if not keeps:
@@ -158,11 +158,16 @@ class TaskScopes:
             autobegin(session)
             self._guarded = session.get_transaction()
 
-    def _has_work_to_keep(self, *, has_failed: bool) -> bool:
+    def _keeps_transaction(self, *, has_failed: bool) -> bool:
+        """Return whether closing a scope keeps its transaction. Otherwise that is rolled back."""
         session = self._session
+        if not (session.in_transaction() and session.is_active):
+            return False
         if has_uncommitted_rows(session) or self._guarded is not None:
-            return session.is_active and not has_failed
-        return session.is_active and bool(jobs_of(session).enqueues)
+            return not has_failed
+        if jobs_of(session).enqueues:  # They followed a commit, so a plain task would have kept them.
+            return True
+        return not (has_failed or has_last_statement_failed(session))  # A `select` may have written too.
 
     def _on_commit(self, session: Session) -> None:
         if not session.in_nested_transaction():

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from sqlalchemy import Connection, Engine, TextClause, event, text
+from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session, SessionTransaction
 
 _OWN = "relet_own"
@@ -28,6 +29,7 @@ _WRITING_SQL = re.compile(
 class _Writes:
     by_application: int = 0
     by_relet: int = 0
+    has_last_statement_failed: bool = False
 
 
 def watch_writes() -> None:
@@ -35,6 +37,7 @@ def watch_writes() -> None:
     if not event.contains(Engine, "begin", _on_begin):
         event.listen(Engine, "begin", _on_begin)
         event.listen(Engine, "after_cursor_execute", _on_statement)
+        event.listen(Engine, "handle_error", _on_error)
         event.listen(Session, "after_begin", _on_session_begin)
         event.listen(Session, "after_transaction_end", _on_session_end)
 
@@ -58,6 +61,11 @@ def has_uncommitted_rows(session: Session) -> bool:
     return bool(session.new or session.deleted) or any(map(session.is_modified, session.dirty))
 
 
+def has_last_statement_failed(session: Session) -> bool:
+    """Return whether the session's last statement has failed, after which PostgreSQL accepts only a rollback."""
+    return any(_writes_of(connection).has_last_statement_failed for connection in vars(session).get(_BASELINES, ()))
+
+
 def _writes_of(connection: Connection) -> _Writes:
     return vars(connection).setdefault(_WRITES, _Writes())
 
@@ -69,12 +77,19 @@ def _on_begin(connection: Connection) -> None:
 def _on_statement(
     connection: Connection, _cursor: object, sql: str, _params: object, context: Any, _many: bool
 ) -> None:
+    writes = _writes_of(connection)
+    writes.has_last_statement_failed = False
     if context is None or not (context.is_crud or _WRITING_SQL.match(sql)):
         return
     if context.execution_options.get(_OWN):
-        _writes_of(connection).by_relet += 1
+        writes.by_relet += 1
     else:
-        _writes_of(connection).by_application += 1
+        writes.by_application += 1
+
+
+def _on_error(context: ExceptionContext) -> None:
+    if context.connection is not None:
+        _writes_of(context.connection).has_last_statement_failed = True
 
 
 def _on_session_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
