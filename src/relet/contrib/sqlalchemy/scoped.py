@@ -1,7 +1,8 @@
 """Let a `scoped_session`, such as Flask-SQLAlchemy's `db.session`, stand for the session of the running atomic task.
 
-A scope is what has one session: a thread, an asyncio task or a Flask application context. An entry in the registry would
-not be enough, because a task may call `remove()`, or open a scope of its own.
+Each scope, such as a thread, an asyncio task or a Flask application context, normally has its own session in a registry.
+This module wraps that registry. Adding one entry would not be enough, because a task may call `remove()`, or open another
+scope.
 """
 
 from __future__ import annotations
@@ -66,11 +67,12 @@ class TaskRegistry:
 
 
 class _OpenedScope(NamedTuple):
-    """What the scope around it had when a task opened a scope."""
+    """The state of the session when the task opened another scope."""
 
     error: BaseException | None
     """The exception that was being handled."""
     objects: IdentitySet
+    """The outer scope's objects, which stay attached when this scope ends."""
     guarded: SessionTransaction | None
     savepoint: SessionTransaction | None
     """Separates the new scope from the outer one's uncommitted rows, if there are any."""
@@ -88,7 +90,7 @@ class TaskScopes:
         self._first_error = sys.exception()
         self._opened: dict[object, _OpenedScope] = {}
         self._guarded: SessionTransaction | None = None
-        """A transaction whose rollback would undo more or less than it would if each scope had its own session."""
+        """The transaction whose rollback fails the run, because the writes of two scopes can no longer be separated."""
         self._has_wrong_rollback = False
         vars(self._session)["relet_close"] = self._close
         event.listen(self._session, "after_commit", self._on_commit)

@@ -41,7 +41,7 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool) -> Ge
 def _blocking_subclass(base: Any) -> type:
     class TaskSession(base):
         def get_bind(self: Any, *args: Any, **kwargs: Any) -> Any:
-            """Use the task's connection in place of its engine, and also of a replica, which lacks the task's writes."""
+            """Route statements to the task's connection. That includes reads, as a replica lacks the task's writes."""
             with as_if_flushing(self):
                 return _choose_bind(self, partial(base.get_bind, self), *args, **kwargs)
 

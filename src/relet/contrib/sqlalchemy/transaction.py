@@ -85,7 +85,7 @@ class CallersTransaction(AtomicTransaction):
     """A direct call that shares its caller's scoped session, as a plain function would.
 
     A second session would not see the caller's rows, and would leave the caller's objects outdated. The call commits or
-    rolls back at its end, unless that would also decide about what the caller has written.
+    rolls back at its end, unless the caller has uncommitted writes or an open `begin()` block.
     """
 
     def __init__(self, database: ApplicationDatabase, sql: Sql, session: Any) -> None:
