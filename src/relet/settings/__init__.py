@@ -53,6 +53,7 @@ class Settings(msgspec.Struct, frozen=True):
     claims: str
     lease_us: int
     heartbeat_us: int
+    outage_grace_us: int
     hold_lease_us: int
     """How long a helper process keeps the worker's lease alive while the worker cannot renew it. 0 disables the helper.
 

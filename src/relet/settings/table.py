@@ -169,6 +169,14 @@ TABLE: tuple[Setting, ...] = (
         default_description="a third of the lease",
     ),
     Setting(
+        "outage_grace",
+        kinds.DURATION,
+        0,
+        "How long running jobs go on past the lease while the store is unreachable. In a partition, two runs can then overlap.",
+        example=15 * MINUTE,
+        default_description="0: they stop before the lease expires",
+    ),
+    Setting(
         "hold_lease",
         kinds.DURATION,
         0,
