@@ -1,4 +1,4 @@
-"""The loader that puts Relet behind any Celery application.
+"""The loader that puts Relet behind an unchanged Celery application.
 
 gevent and eventlet make Celery import this module while they patch the process. So it imports the rest only on demand.
 """
