@@ -10,8 +10,10 @@ import pytest
 from psycopg import sql
 
 from relet import App, AsyncFlow, Context, Flow
+from relet.clock import SECOND
 from relet.errors import JobFailed, SettingsError, StoreUnavailable, UsageError
 from relet.settings import Settings
+from relet.store.db.call_timer import CallTimer, steady
 from relet.store.open import open_store
 from relet.store.postgres import connection_limit
 from tests.store.postgres.conftest import Raw
@@ -88,6 +90,26 @@ def test_blocking_transaction_on_an_event_loop_is_refused_instead_of_waiting_for
 
     with make_app(url, max_connections=2) as app:
         asyncio.run(main(app))
+
+
+def test_blocking_transaction_on_an_event_loop_does_not_queue_behind_a_waiting_coroutine(url: str):
+    """The coroutine would take the free connection, and could not give it back while the loop waits."""
+    with ExitStack() as stack, ThreadPoolExecutor(1) as threads:
+        first, coroutine, blocking = (stack.enter_context(closing(open_store(url, max_connections=2))) for _ in "123")
+        limit = first.db._limit
+        limit.begin(first.db, "transaction")
+        waiting = threads.submit(limit.begin, coroutine.db, "transaction")
+        until(lambda: limit._waiters)
+
+        async def begin_before_the_waiter_wakes() -> None:
+            with limit._changed, CallTimer(steady(), 5 * SECOND):
+                limit.end(first.db)
+                limit.begin(blocking.db, "transaction")
+
+        asyncio.run(begin_before_the_waiter_wakes())
+        assert (blocking.db.use, waiting.done()) == ("transaction", False)
+        limit.end(blocking.db)
+        waiting.result()
 
 
 def test_session_settings_of_a_task_do_not_reach_the_next_user_of_its_connection(url: str):

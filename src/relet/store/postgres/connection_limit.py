@@ -19,7 +19,7 @@ from typing import Literal, NamedTuple, Protocol, Self
 from weakref import WeakSet
 
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, SECOND
-from relet.store.connections.caller import in_async_task
+from relet.store.connections.caller import loop_runs_here
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.db_connection import EventLoopDeadlock, NoFreeConnection
 from relet.store.postgres.address import Address
@@ -138,7 +138,10 @@ class ConnectionLimit:
             self._changed.notify_all()
 
     def _wait(self, waiter: _Waiter) -> None:
-        if waiter.use == "transaction" and in_async_task() and not self._has_room(waiter.use):
+        if waiter.use == "transaction" and loop_runs_here():
+            # The loop must not queue either. A coroutine ahead of it would take the connection, and need the loop to end.
+            if self._has_room(waiter.use):
+                return
             raise EventLoopDeadlock(
                 f"All connections that max_connections = {self.limit} allows for transactions are in use, and waiting "
                 "for one would block the event loop. Nothing was written. Open the transaction with `async with`."
