@@ -19,7 +19,7 @@ import contextlib
 import socket
 import struct
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Literal, Self
@@ -77,6 +77,7 @@ class PostgresProxy:
         self._flowing = threading.Event()
         self._flowing.set()
         self._refusing = False
+        self._silence: threading.Event | None = None
         self._traps: list[Trap] = []
         self._kinds: dict[Direction, list[bytes]] = {FRONTEND: [], BACKEND: []}
         self._connections: list[_Connection] = []
@@ -124,6 +125,15 @@ class PostgresProxy:
     def blackhole(self) -> None:
         """Forward nothing and close nothing until `restore`. Data that arrives meanwhile is buffered."""
         self._flowing.clear()
+
+    @contextlib.contextmanager
+    def silence_busy_connection(self) -> Generator[None]:
+        """During the block, hold back everything on the next connection that sends data. All others keep working."""
+        self._silence = released = threading.Event()
+        try:
+            yield
+        finally:
+            released.set()
 
     def restore(self) -> None:
         """Forward again, starting with the buffered data, and remove the traps that have not fired."""
@@ -211,7 +221,11 @@ class PostgresProxy:
         return b"S" + struct.pack("!I", 4 + len(body)) + body
 
     def await_flow(self) -> None:
-        """Wait while the proxy is a black hole."""
+        """Wait while the proxy is a black hole, or the calling connection is silenced."""
+        with self._lock:
+            released, self._silence = self._silence, None
+        if released is not None:
+            released.wait()
         self._flowing.wait()
 
 

@@ -15,7 +15,9 @@ from relet.runtime.clock import MS, SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
+from relet.store.db.call_timer import REPLY_TIMEOUT_US
 from relet.store.external_tx.application import ApplicationDatabase, Sql
+from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.store.external_tx.location import StoreLocation
 from relet.store.port.outbox import Obstacle, OutboxStall
 from relet.store.shared import SharedStore
@@ -59,7 +61,7 @@ def relay_threads(
 
 
 class RelayThread:
-    """Polls one outbox, and reconnects after every error."""
+    """Polls one outbox, and reconnects after every error, and when the database does not answer."""
 
     def __init__(
         self,
@@ -71,6 +73,7 @@ class RelayThread:
         emit: Emitter,
     ) -> None:
         self._database = database
+        self._connector = BackgroundConnector(database, REPLY_TIMEOUT_US)
         self._relay = relay
         self._location = StoreLocation(url)
         self._clock = clock
@@ -108,12 +111,13 @@ class RelayThread:
         fail_fast_in_this_thread()
         while not self._is_finished:
             try:
-                with self._database.connect() as sql:
+                with self._connector.connect() as sql:
                     self._relay.check(sql)
                     self._end_check(None)
                     self._poll(sql)
             except Exception as error:  # noqa: BLE001  the relay must outlast every error of both databases
                 self._handle_failure(error)
+        self._connector.close()
 
     def _poll(self, sql: Sql) -> None:
         holds_store = self._database.holds_store(sql, self._location)
@@ -129,11 +133,13 @@ class RelayThread:
             self._retry_us = POLL_US
             if sweep is not None:
                 self._end_sweep(succeeded=True)
-            if self._relay.prune(sql):
+            is_pruned = self._relay.prune(sql)
+            self._connector.reset_timeout()
+            if is_pruned:
                 self._sleep(poll_us)
 
     def _handle_failure(self, error: Exception) -> None:
-        is_outage = isinstance(error, StoreError) or self._database.is_outage(error)
+        is_outage = isinstance(error, StoreError | DatabaseSilent) or self._database.is_outage(error)
         if self._end_check(None if is_outage else self._refusal(error)) and not is_outage:
             self._is_finished = True
             return

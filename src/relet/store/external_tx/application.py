@@ -11,6 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
+from threading import Thread
 from typing import Any, NamedTuple, TypeVar
 
 from relet.errors import DefinitionError, StoreUnavailable, UsageError
@@ -101,6 +102,8 @@ class ApplicationDatabase(ABC):
             )
         self.name = name
         """Tells the rows of this store from those of other stores that share the tables."""
+        self.late_peek: tuple[Thread, int] | None = None
+        """The thread of the last unanswered `peek` at the outbox, and the time from which another may be started."""
         self._holds_store: dict[str, bool] = {}
 
     @abstractmethod

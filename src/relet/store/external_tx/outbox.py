@@ -15,7 +15,8 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
-from relet.runtime.clock import Clock, Ids
+from relet.runtime.clock import MINUTE, Clock, Ids
+from relet.store.db.call_timer import steady
 from relet.store.external_tx import receipts
 from relet.store.external_tx.application import ApplicationDatabase, Sql, listed, storable_json
 from relet.store.external_tx.transactions import Transactions, kind_of
@@ -27,6 +28,7 @@ TABLE = "jobs_outbox"
 TOKEN_CHARS = 32
 VERSION = 1
 """The format of a row's body. A worker leaves the rows of other versions alone."""
+PEEK_PAUSE_US = MINUTE
 PEEK_TIMEOUT_S = 2
 
 _COPIES = f"""
@@ -81,8 +83,11 @@ def find_unread_copy(sql: Sql) -> str | None:
 def peek(database: ApplicationDatabase, start_at: int, end_at: int, cap: int) -> tuple[int, int]:
     """Count up to `cap` committed rows that were made between two times. Return that and the oldest one's time.
 
-    This uses a new connection, so any thread may call it. If the database does not answer quickly, the count is 0.
+    This uses a new connection, so any thread may call it. If the database does not answer quickly, the count is 0. It
+    is then left alone for a while, because every further call would leave another thread and connection waiting.
     """
+    if database.late_peek is not None and database.late_peek[0].is_alive() and steady() < database.late_peek[1]:
+        return 0, 0
     statement = (
         f"select count(*), coalesce(min(made_at), 0) from (select made_at from {TABLE} "
         f"where name = :name and made_at between :start_at and :end_at order by id limit {cap}) as first_rows"
@@ -96,6 +101,8 @@ def peek(database: ApplicationDatabase, start_at: int, end_at: int, cap: int) ->
     thread = Thread(target=count, name="relet-outbox-count", daemon=True)
     thread.start()
     thread.join(PEEK_TIMEOUT_S)
+    if thread.is_alive():
+        database.late_peek = thread, steady() + PEEK_PAUSE_US
     return answers[-1]
 
 
