@@ -10,6 +10,7 @@ import os
 import signal
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -31,10 +32,12 @@ compression: Any = import_module("kombu.compression")
 kombu_common: Any = import_module("kombu.common")
 kombu_errors: Any = import_module("kombu.exceptions")
 kombu_json: Any = import_module("kombu.utils.json")
+kombu_url: Any = import_module("kombu.utils.url")
 serialization: Any = import_module("kombu.serialization")
 virtual: Any = import_module("kombu.transport.virtual")
 
 _einfo: Any = import_module("billiard.einfo")
+_pools: Any = import_module("kombu.pools")
 _symbol_by_name: Any = cache(import_module("kombu.utils.imports").symbol_by_name)
 _state: Any = import_module("celery._state")
 _trace: Any = import_module("celery.app.trace")
@@ -109,6 +112,23 @@ def set_up_tracing(celery: Any, hostname: str) -> None:
 def drop_connections(celery: Any) -> None:
     """Make the application choose its connections anew."""
     celery._after_fork()
+
+
+def unregister_pools(connection: Any) -> None:
+    """Remove the pools for a connection from kombu's global tables. Their users keep them."""
+    for table in (_pools.producers, _pools.connections):
+        with suppress(KeyError):
+            del table[connection]
+
+
+def applications() -> list[Any]:
+    """Return the Celery objects of this process."""
+    return [app for ref in tuple(_state._apps.data) if (app := ref()) is not None]  # Other threads may add some.
+
+
+def known_broker_url(celery: Any) -> Any:
+    """Return the broker to which an application sends, as far as that is known without loading its configuration."""
+    return celery.conf.broker_write_url if celery.configured else celery._preconf.get("broker_url")
 
 
 def set_up_child(celery: Any) -> None:

@@ -269,6 +269,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """The size of the job's next chunks, if a timeout or an error has made it smaller than the task's."""
     external_id: str | None = None
     """The id that another task library has given the job. It is indexed, and several jobs may share it."""
+    external_timeout_us: int | None = None
+    """A time limit that Relet leaves to that library. Within it, the job does not count as hung."""
     related_ids: tuple[str, ...] = ()
     """That library's ids for the group that the job belongs to, and for the tasks that will follow it."""
     reports_end: bool = False

@@ -14,12 +14,14 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from contextvars import copy_context
 from typing import NamedTuple
 
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import SystemClock
 from relet.store.connections.connection_pool import ConnectionPool
+from relet.store.connections.connectivity import fail_fast_in_this_thread
 from relet.store.connections.current import scoped_connection, using_connection
 from relet.store.connections.end_watcher import EndWatcher
 from relet.store.connections.group_commit import EnqueueRequest
@@ -64,6 +66,7 @@ class SharedStore:
         """`timeout_us` returns the setting `call_timeout`. With `has_spares`, several connections may be opened."""
         self._timeout_us = timeout_us
         self._has_spares = has_spares
+        self._closes_when_idle = False
         self._open = open_store
         self._url = url
         self._connection_by_pid: dict[int, SharedConnection] = {}
@@ -182,6 +185,22 @@ class SharedStore:
         self._process_connection().lender.close(patience)
         self._close_pool()
 
+    def close_when_idle(self) -> None:
+        """From now on, close the connection to a server after some idle seconds, like a spare one."""
+        self._closes_when_idle = True
+        if (store := self._process_connection().store) is not None:
+            store.mark_as_spare()
+
+    def ping(self, timeout_us: int) -> None:
+        """Ask the store once, without waiting for it to come back. Raises StoreError. A `timeout_us` of 0 sets none."""
+
+        def ask() -> None:
+            fail_fast_in_this_thread()
+            with self._connection_and_timeout()[0].use("read", timeout_us) as store:
+                store.now()
+
+        copy_context().run(ask)
+
     def _close_pool(self) -> None:
         if (pool := self._pool_by_pid.pop(os.getpid(), None)) is not None:
             pool.close()
@@ -197,8 +216,14 @@ class SharedStore:
         """Return this process's shared connection. A forked child must not use its parent's connection or lock."""
         pid = os.getpid()
         return self._connection_by_pid.get(pid) or self._connection_by_pid.setdefault(
-            pid, SharedConnection(self._open, allows_spares=self._allows_spares)
+            pid, SharedConnection(self._open_shared, allows_spares=self._allows_spares)
         )
+
+    def _open_shared(self) -> Store:
+        store = self._open()
+        if self._closes_when_idle:
+            store.mark_as_spare()
+        return store
 
     def _allows_spares(self) -> bool:
         # A second connection to an in-memory database either finds it empty, or waits for the first even to read.

@@ -32,8 +32,9 @@ def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, Any
 
 
 def timeouts_of(registry: Registry) -> dict[str, int]:
-    """Return the timeout of each task that has one, by task name."""
-    return {name: timeout_us for name, task in registry.items() if (timeout_us := task._spec.timeout_us)}
+    """Return the timeout of each task that has one, by task name. It counts even if another library enforces it."""
+    timeouts = {name: task._spec.timeout_us or task._spec.external_timeout_us for name, task in registry.items()}
+    return {name: timeout_us for name, timeout_us in timeouts.items() if timeout_us}
 
 
 def fingerprints_of(registry: Registry) -> dict[str, str]:
@@ -93,7 +94,9 @@ class RegisteredTask:
         self.policy = Policy(spec.retry, max_crashes=spec.max_crashes, counts_own_retries=spec.is_adapted)
         self.has_time_limit = not (spec.timeout_us is None and spec.expires_us is None and spec.deadline_us is None)
         """True if the task has a timeout, an expiry or a deadline."""
-        self.has_start_conditions = bool(spec.limits) or not (spec.expires_us is None and spec.deadline_us is None)
+        self.has_start_conditions = bool(spec.limits or spec.is_adapted) or not (
+            spec.expires_us is None and spec.deadline_us is None
+        )
         """True if even a job without options may have to wait for a limit, or be too late to start."""
         self.allows_no_args = False
         """True if the task can be called without arguments."""

@@ -95,3 +95,57 @@ def test_backend_that_counts_a_repeated_member_twice_is_reported(url, backend, i
 
     assert [each.level for each in findings] == ["warning"] * is_reported
     assert not has_fixable_warning(findings)
+
+
+TWO_BROKERS = """
+from celery import Celery
+own = Celery("shop", broker="amqp://ann:hunter2@shop.invalid")
+same = Celery("reports", broker="amqp://bob:hunter2@shop.invalid")
+unnamed = Celery()
+billing = Celery("billing", broker="memory://billing", {arguments})
+"""
+SEND = """
+from brokers import *
+for _ in range(3):
+    billing.send_task("billing.charge")
+print("in the other broker:", billing.connection("memory://").SimpleQueue("celery").qsize())
+"""
+
+
+@pytest.mark.parametrize("is_exempt", [False, True])
+def test_second_broker_is_named_unless_its_object_is_exempt(tmp_path, url, is_exempt):
+    (tmp_path / "brokers.py").write_text(TWO_BROKERS.format(arguments="loader='app'" * is_exempt))
+    with deployed(tmp_path, url, has_loader=True) as shop:
+        doctor = shop.command("doctor", "-A", "brokers:own")
+        sender = shop.folder().python("-c", SEND)
+
+        assert len(shop.relet.jobs.list()) == (0 if is_exempt else 3)
+
+    assert f"in the other broker: {3 if is_exempt else 0}" in sender
+    for output in (sender, " ".join(doctor.split())):
+        for text in ("billing (memory://billing)", "shop (amqp://shop.invalid)", 'Celery(loader="app")'):
+            assert output.count(text) == (0 if is_exempt else 1)
+        assert "hunter2" not in output
+
+
+DJANGO = """
+from django.conf import settings
+settings.configure(DATABASES={{"default": {{"ENGINE": "django.db.backends.{engine}", "NAME": "unused"}}}})
+import django.db
+from relet.contrib.celery import Celery
+from relet.operations.doctor.examine import has_fixable_warning
+{code}
+findings = [each for each in Celery("shop", broker="memory://").relet_adapter.findings() if "psycopg2" in each.found]
+assert not has_fixable_warning(findings)
+print("levels:", [each.level for each in findings])
+"""
+
+
+@pytest.mark.parametrize(
+    ("engine", "code", "levels"),
+    [("postgresql", "import psycopg2", ["warning"]), ("postgresql", "", ["note"]), ("sqlite3", "import psycopg2", [])],
+)
+def test_djangos_change_of_driver_is_named(tmp_path, url, engine, code, levels):
+    (tmp_path / "psycopg2.py").touch()  # Django never imports it, because it finds psycopg 3 first.
+    with deployed(tmp_path, url) as shop:
+        assert f"levels: {levels}" in shop.folder().python("-c", DJANGO.format(engine=engine, code=code))

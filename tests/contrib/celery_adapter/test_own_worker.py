@@ -57,10 +57,14 @@ def test_interrupted_task_runs_again_or_becomes_a_dead_letter(shop, number):
         worker.wait(WAIT_SECONDS)
 
     with shop.worker():
+        if number == signal.SIGQUIT and celery.VERSION < (5, 5):  # Celery fails the task, as it does on any broker.
+            shop.job(late.parent[0], "dead")
+            shop.relet.dead.retry(shop.job(late.parent[0]).id)
         until(lambda: shop.events().count("waiting late") == 2)
         (shop.path / "late").touch()
+        until(late.successful)
         assert value(late) == 3
-        with pytest.raises(WorkerLostError, match="acks_late"):
+        with pytest.raises(WorkerLostError, match="acks_late" if celery.VERSION >= (5, 5) else None):
             value(early)
         shop.job(early, "dead")
     assert (shop.events().count("waiting early"), shop.events().count("total 1 2")) == (1, 1)

@@ -74,6 +74,7 @@ class TaskMixin(Producer):
 
         A worker saves these limits in the database when it starts.
         """
+        self._operator_limits: Mapping[str, str] = {}
         self._declared_weights: dict[str, Mapping[str, int]] = {}
         """The tenant weights from `app.queue(shares=…)`, as {queue: {tenant: weight}}.
 

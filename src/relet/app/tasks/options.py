@@ -115,6 +115,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     """Whether this is a task of another library, which the app's adapter has declared."""
     ignores_timeout: bool = False
     """Whether that library's own worker enforces the job's timeout, so that Relet's worker must not."""
+    external_timeout_us: int | None = None
+    """A time limit that Relet leaves to that library. Within it, a job does not count as hung."""
     atomic: ApplicationDatabase | None = None
 
 

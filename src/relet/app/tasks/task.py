@@ -125,6 +125,8 @@ class Producer(Protocol):
     """The circuit breakers that the app declares in code, by name."""
     _queues_counting_calls: set[str]
     """The queues that are declared with `counts="calls"`."""
+    _operator_limits: Mapping[str, str]
+    """The name of the limit that an operator has put on an adapter's task that declares none, by task name."""
     prices: Prices
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     _hooks: Around

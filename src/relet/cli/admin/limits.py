@@ -12,7 +12,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, closest_match, positive_int
 from relet.cli.table import Column
-from relet.operations import limits
+from relet.operations import limits, workers
 from relet.operations.limits import KeyPage
 from relet.operations.operation import Operation
 from relet.operations.protections import protection_lifted
@@ -120,7 +120,14 @@ def run_set(host: CommandHost, args: Namespace, out: Output) -> None:
         host.perform_with_args(limits.change, name=name)
     _print_limits(args, out, host, f"set {plural(len(args.names), 'limit')}")
     for name in args.names:
-        if name not in known:
+        if name in known:
+            continue
+        if any(name in worker.tasks for worker in host.perform(workers.ls).workers):
+            out.info(
+                f"limit {name} is new: Celery's task of that name follows it within seconds, but a native task only if "
+                "its code declares the limit"
+            )
+        else:
             out.info(f"limit {name} is new: no worker has declared it{_typo_hint(name, closest_match(name, known))}")
 
 

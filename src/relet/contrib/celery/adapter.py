@@ -81,7 +81,7 @@ class CeleryAdapter(Adapter):
         self._variables: dict[ContextVar[Any], Any] = {}
 
     def get_app(self) -> App:
-        return self.bridge.app
+        return self.bridge.own_app
 
     def belongs_to(self, app: object) -> bool:
         return self.bridge.uses(app)
@@ -154,6 +154,7 @@ class CeleryAdapter(Adapter):
             return
         self._is_child_prepared = True
         set_up_child(self._celery)
+        self.bridge.prepare_child()
         self._celery.loader.init_worker_process()
         self._init_process()
         atexit.register(flush_reports)

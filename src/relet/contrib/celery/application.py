@@ -9,10 +9,11 @@ import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hin
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
 from relet.contrib.celery.canvas import related_ids
+from relet.contrib.celery.connection import Connection
 from relet.contrib.celery.messages import SENDING, Sending
 from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.transport import Transport
-from relet.introspection.celery import kombu, restore_django_task_class, signals
+from relet.introspection.celery import restore_django_task_class, signals, unregister_pools
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
 """The result backends in the store. `rpc` sends results through the broker, so it is replaced with the broker."""
@@ -53,6 +54,14 @@ class Celery(celery.Celery):
         self._relet_adapter.results.watch(backend)
         return backend
 
+    @property
+    def pool(self) -> Any:
+        """The pool of connections, as in Celery. It ends with the application, although kombu would keep both for ever."""
+        pool = cast("Any", super()).pool
+        if isinstance(pool.connection, Connection):
+            unregister_pools(pool.connection)
+        return pool
+
     def close(self) -> None:
         """Clean up as Celery does, and close the connections to the store. A test suite may create many applications."""
         cast("Any", super()).close()
@@ -79,4 +88,4 @@ class Celery(celery.Celery):
         """
         if self._own_workers.is_testing or (url and url != cast("Any", self).conf.broker_write_url):
             return cast("Any", super()).connection_for_write(url, **kwargs)
-        return kombu.Connection(transport=Transport, transport_options={"bridge": self._relet_adapter.bridge})
+        return Connection.to(self._relet_adapter.bridge, Transport, kwargs)

@@ -9,10 +9,11 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from uuid import UUID
 
 from relet.app import App
+from relet.contrib.celery.shared_apps import share_app, share_in_child, stop_sharing
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
 from relet.introspection.celery import registered_task
 from relet.job.job import NewJob
@@ -47,21 +48,44 @@ class Bridge:
 
     @cached_property
     def app(self) -> App:
-        """The Relet app. It is chosen at its first use, when Django's settings can be read."""
+        """The Relet app. It is chosen at its first use, when Django's settings can be read.
+
+        Other Celery objects may share it, until `own_app` replaces it.
+        """
+        app = self._given_app()
+        return share_app(self, self._new_app()) if app is None else app
+
+    @cached_property
+    def own_app(self) -> App:
+        """The app for declaring tasks, changing settings and running a worker, which must not affect other objects."""
+        if "app" not in vars(self):
+            return vars(self).setdefault("app", self._given_app() or self._new_app())
+        if not stop_sharing(self):
+            self.app = self._new_app()
+        return self.app
+
+    def _new_app(self) -> App:
+        return App(cast("str | None", self.store))
+
+    def _given_app(self) -> App | None:
         if isinstance(self.store, App):
             return self.store
         if self.store is None and _is_installed_in_django():
             from relet.contrib.django import app
 
             return app
-        return App(self.store)
+        return None
+
+    def prepare_child(self) -> None:
+        """Keep a worker's child process to one connection, which it gives up while it is idle."""
+        share_in_child(self, self.own_app)
 
     def uses(self, app: object) -> bool:
         """Return whether this is the Relet app, without choosing one too early."""
         return ("app" in vars(self) or app is self.store or app is _project_app()) and self.app is app
 
     def close(self) -> None:
-        """Close the app's connections, unless the app is shared with other code."""
+        """Close the app's connections, unless other code has provided the app. Its next use opens them again."""
         if "app" in vars(self) and self.app is not self.store and self.app is not _project_app():
             self.app.close()
 

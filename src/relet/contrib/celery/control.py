@@ -40,7 +40,7 @@ _FOR_STORE = ("revoke", "terminate", "revoked", "scheduled", "rate_limit")
 """The commands about waiting jobs, which no worker holds. `rate_limit` is refused, because the store applies the limits."""
 _INSTEAD = {
     "revoke_by_stamped_headers": "Keep the ids of the tasks, and pass them to revoke().",
-    "rate_limit": "Use `relet limits set`.",
+    "rate_limit": "Use `relet limits set TASK --rate 10/min`.",
     "add_consumer": "Use `relet queues resume`, or start a worker for the queue.",
     "cancel_consumer": "Use `relet queues pause`.",
     "shutdown": "Use `relet workers drain`.",
@@ -54,7 +54,7 @@ class Control(control.Control):
 
     def purge(self, connection: object = None) -> int:  # noqa: ARG002  Celery's signature
         """Cancel the waiting jobs in the application's queues, and return their number."""
-        return sum(self.app.relet.queues[name].purge() for name in self.app.amqp.queues)
+        return sum(self.app.relet_adapter.bridge.app.queues[name].purge() for name in self.app.amqp.queues)
 
     discard_all = purge
 

@@ -2,30 +2,27 @@
 
 from __future__ import annotations
 
-import zlib
 from typing import Any
 
 from msgspec.structs import replace
 
-from relet.app.tasks.limit import Limit
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.limits import limits_of
 from relet.contrib.celery.messages import JSON, Message, pack
 from relet.errors import PayloadError, UsageError
-from relet.formats.duration import to_us
+from relet.formats.duration import MAX_US, to_us
 from relet.formats.names import KEY_BYTES, checked_name, queue_name, task_name
 from relet.introspection.celery import kombu_json, registered_task
 from relet.job.job import NewJob, Options
 from relet.job.priority import NORMAL, to_priority
-from relet.rules.limits.limits import LIMIT_BYTES
-
-_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600}
+from relet.runtime.clock import SECOND
 
 
 def build_job(bridge: Bridge, name: str, message: Message) -> NewJob:
     """Return the job for a message to this task. Raises UsageError."""
     app = bridge.app
     task = registered_task(bridge.celery, name)
-    if task is None and name in app.tasks:
+    if task is None and name in app.tasks and not app.tasks[name]._spec.is_adapted:
         return _build_native_job(bridge, name, message)
     args = pack(message, task)
     if len(args) > bridge.max_bytes:
@@ -37,6 +34,7 @@ def build_job(bridge: Bridge, name: str, message: Message) -> NewJob:
     time_limit = message.time_limit if message.time_limit and bridge.pool == "prefork" else None
     options = Options(
         timeout_us=to_us(time_limit, name="time_limit") if time_limit else None,
+        external_timeout_us=None if time_limit else longest_limit_us(message.time_limit, message.soft_time_limit),
         gates=tuple((limit.name, "", 1) for limit in limits_of(task)),
         external_id=task_id and checked_name("task id", str(task_id), KEY_BYTES),
         related_ids=message.related_ids,
@@ -72,16 +70,7 @@ def was_redis(conf: Any) -> bool:
     return str(conf.broker_url).startswith(("redis", "sentinel", "valkey"))
 
 
-def limits_of(task: Any) -> list[Limit]:
-    """Return the limit for a Celery task's `rate_limit`, if it has one. The limit is named after the task."""
-    if task is None or not task.rate_limit or task.app.conf.worker_disable_rate_limits:
-        return []
-    number, _, unit = str(task.rate_limit).partition("/")
-    count = float(number)
-    if not count:
-        return []
-    whole = max(1, round(count))
-    name: str = task.name.replace(":", ".")
-    if len(name.encode()) > LIMIT_BYTES:
-        name = f"{name[-LIMIT_BYTES // 5 :]}.{zlib.crc32(name.encode()):x}"
-    return [Limit(name, rate=f"{whole}/{round(1000 * _SECONDS[unit] * whole / count)}ms")]
+def longest_limit_us(*seconds: object) -> int | None:
+    """Return the longest of these time limits, or None. Celery alone enforces them, so one that is odd is ignored."""
+    valid = [each * SECOND for each in seconds if isinstance(each, int | float) and each > 0]
+    return round(min(max(valid), MAX_US)) if valid else None

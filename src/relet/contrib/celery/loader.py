@@ -28,3 +28,8 @@ class Loader(AppLoader):
 
         self.override_backends = {**BACKENDS, **cast("Any", self).override_backends}
         switch_over(app)
+
+    def init_worker_process(self) -> None:
+        """Set up a child process of the prefork pool."""
+        cast("Any", self).app.relet_adapter.bridge.prepare_child()
+        cast("Any", super()).init_worker_process()

@@ -73,6 +73,11 @@ class Message(msgspec.Struct):
         """The hard time limit in seconds."""
         return self.headers.get("timelimit", (None,))[0]
 
+    @property
+    def soft_time_limit(self) -> float | None:
+        """The soft time limit in seconds."""
+        return self.headers.get("timelimit", (None, None))[1]
+
     def addressed(self, task: str, task_id: str) -> Message:
         """Return the message with the headers that it lacks if a schedule or an operator has created its job."""
         return msgspec.structs.replace(self, headers={"id": task_id, "task": task, "retries": 0} | self.headers)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from importlib.util import find_spec
 from typing import Any, cast
 
 from relet.contrib.celery.bridge import Bridge
@@ -44,6 +45,20 @@ def find_pitfalls(bridge: Bridge) -> Findings:
             "priorities apply only within a queue, and a worker takes turns among its queues in any queue_order_strategy",
             "give an urgent queue workers of its own, or a weight: relet worker -Q urgent=9,bulk=1",
         )
+    if _django_ignores_psycopg2():
+        yield (warning if "psycopg2" in sys.modules else note)(
+            CELERY_ADVICE_CHECK,
+            "Django uses psycopg 3 in place of psycopg2 since both are installed, so code that gives it psycopg2's "
+            "helpers, such as execute_values or sql.SQL, or a tuple for IN %s, fails",
+            "port such code to psycopg 3, and then uninstall psycopg2. Only uninstalling psycopg 3 undoes the change",
+        )
+
+
+def _django_ignores_psycopg2() -> bool:
+    if not has_django() or not find_spec("psycopg2"):
+        return False
+    connections = sys.modules["django.db"].connections.all()
+    return any(each.vendor == "postgresql" and each.Database.__name__ == "psycopg" for each in connections)
 
 
 def _joined_databases(bridge: Bridge) -> list[Mapping[str, Any]]:

@@ -1,22 +1,24 @@
-"""The background work of a worker's main process: reporting ended jobs, expiring results, and Beat."""
+"""The background work of a worker's main process: reporting ended jobs, expiring results, following limits, and Beat."""
 
 from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Generator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from threading import Event, Thread
 from typing import Any
 
 from relet.contrib.celery.beat import HostedBeat
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.endings import report_next_ending
+from relet.contrib.celery.limits import load_operator_limits
 from relet.contrib.celery.schedules import own_scheduler
-from relet.errors import StoreUnavailable
+from relet.errors import StoreError, StoreUnavailable
 from relet.logs import get_logger
 from relet.work.cleanup.libraries import close_thread_connections
 
 POLL_SECONDS = 0.5
+LIMITS_SECONDS = 2
 PRUNE_SECONDS = 60
 PRUNE_BATCH = 500
 PAUSE_AFTER_ERROR_SECONDS = 5
@@ -51,7 +53,14 @@ def running_services(
         has_more = bridge.change(lambda store: store.prune_adapter_rows(PRUNE_BATCH))
         return POLL_SECONDS / 10 if has_more else PRUNE_SECONDS
 
+    def follow_limits() -> float:
+        load_operator_limits(bridge)
+        return LIMITS_SECONDS
+
+    with suppress(StoreError):
+        follow_limits()  # A worker that starts must not let its first jobs through.
     with ExitStack() as stack:
+        stack.enter_context(repeating("reading the limits of tasks", follow_limits))
         stack.enter_context(repeating("reporting ended jobs to Celery", report, report_remaining))
         stack.enter_context(repeating("deleting expired results", prune))
         if entries is not None and (entries or own_scheduler(bridge.celery)):

@@ -16,7 +16,8 @@ from relet.codec import Codec, encode, encode_by_name
 from relet.context import Context
 from relet.contrib.celery.atomic import check_atomic
 from relet.contrib.celery.bridge import MAX_MESSAGE_BYTES, Bridge
-from relet.contrib.celery.jobs import limits_of
+from relet.contrib.celery.jobs import longest_limit_us
+from relet.contrib.celery.limits import limits_of
 from relet.contrib.celery.routing import routed_queue
 from relet.contrib.celery.run import NewRun, Run, run_job
 from relet.errors import DefinitionError
@@ -68,11 +69,17 @@ def _any_call(**_arguments: Any) -> Any:
 
 
 def declare_tasks(
-    bridge: Bridge, variables: Mapping[ContextVar[Any], Any], *, in_processes: bool, hosted_run: NewRun | None = None
+    bridge: Bridge,
+    variables: Mapping[ContextVar[Any], Any],
+    *,
+    in_processes: bool,
+    hosted_run: NewRun | None = None,
+    default_limits: tuple[float | None, float | None] | None = None,
 ) -> None:
     """Declare the tasks. Each run starts with `variables`, such as a Flask context that was pushed at import.
 
-    Inside Celery's own worker, `hosted_run` creates the runs, and Celery enforces the time limits.
+    Inside Celery's own worker, `hosted_run` creates the runs, and Celery enforces the time limits. `default_limits` are
+    that worker's hard and soft limit, which its flags may have changed.
     """
 
     def run(ctx: Context, stored: str) -> Any:
@@ -81,13 +88,15 @@ def declare_tasks(
         return run_job(bridge, ctx, stored, hosted_run or Run)
 
     app = bridge.app
+    conf = bridge.celery.conf
+    hard, soft = default_limits or (conf.task_time_limit, conf.task_soft_time_limit)
     codec = MessageCodec.for_function(_any_call)
     for name, task in bridge.celery.tasks.items():
         if name in app.tasks and not app.tasks[name]._spec.is_adapted:
             raise DefinitionError(f"A Celery task and a Relet task are both named {name!r}. Rename or remove one.")
         check_atomic(bridge, task)
         limits = limits_of(task)
-        time_limit = in_processes and (task.time_limit or bridge.celery.conf.task_time_limit)
+        time_limit = in_processes and (task.time_limit or hard)
         spec = TaskSpec(
             queue=_usual_queue(task),
             # Celery counts the retries. This number limits how often a task may kill its process.
@@ -97,6 +106,7 @@ def declare_tasks(
             executor="process" if in_processes else "thread",
             is_adapted=True,
             ignores_timeout=hosted_run is not None,
+            external_timeout_us=longest_limit_us(task.time_limit or hard, task.soft_time_limit or soft),
         )
         app.tasks[name] = Task[..., Any](app, run, task_name(name), spec, codec.renamed(name), takes_context=True)
         app._declared_limits |= {limit.name: limit.rule for limit in limits}

@@ -17,7 +17,7 @@ from relet.introspection.celery import exceptions, kombu_json, virtual
 
 
 class RedisStandIn:
-    """Takes the place of the Redis client that applications get from a channel to read the length of a queue."""
+    """Takes the place of the Redis client that applications get from a channel to look at a queue."""
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
@@ -31,6 +31,13 @@ class RedisStandIn:
         except StoreError as error:
             raise ConnectionError(str(error)) from error
         return sum(row.ready for row in rows if row.name == name)
+
+    def lindex(self, name: str, index: int) -> None:
+        """Return no message. A metrics page that asks for the oldest one then shows no age."""
+
+    def lrange(self, name: str, start: int, end: int) -> list[bytes]:  # noqa: ARG002  the Redis client's signature
+        """Return no messages."""
+        return []
 
 
 class Channel(virtual.Channel):

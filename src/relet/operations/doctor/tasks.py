@@ -116,7 +116,9 @@ def _argument_error(task: Any, args: str) -> str:
 def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
     """Report the user's tasks without a timeout, whose runs could occupy a worker slot forever."""
     without_timeout = sorted(
-        name for name, task in tasks.items() if task._spec.timeout_us is None and task._spec.flow != "undo"
+        name
+        for name, task in tasks.items()
+        if not (task._spec.timeout_us or task._spec.external_timeout_us) and task._spec.flow != "undo"
     )
     if without_timeout:
         names = _list_first(without_timeout)

@@ -90,7 +90,8 @@ class ProblemReading(StoreMethods):
         runs: list[RunningJob] = []
         for job_id, task, queue, worker, claimed_at, reported_at, step_at, options, ready_at in rows:
             progress_at = max(claimed_at, reported_at or 0, step_at or 0)
-            timeout_us = options_of(options).timeout_us or timeouts.get(task)
+            own = options_of(options)
+            timeout_us = own.timeout_us or max(own.external_timeout_us or 0, timeouts.get(task, 0)) or None
             runs.append(RunningJob(job_id, task, queue, worker, claimed_at, progress_at, timeout_us, ready_at))
         return runs
 

@@ -1,6 +1,7 @@
 """Put a job under the limits that its task declares, if it was enqueued without them.
 
-That happens if the sender did not have the task's code, or had a version from before the limit was added.
+That happens if the sender did not have the task's code, or had a version from before the limit was added. It also
+happens to every job of a Celery task that only an operator has limited.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ def outcome_if_limits_missing(task: AnyTask, claim: Claim, options: Options) -> 
     """
     present = {name for name, _, _ in options.gates}
     missing = [limit for limit in task._spec.limits if limit.limit.name not in present]
-    if not missing:
+    by_operator = task.app._operator_limits.get(task.name)
+    if not missing and (by_operator is None or by_operator in present):
         return None
     arguments: Mapping[str, Any] = {}
     if any(limit.per or limit.units for limit in missing):
@@ -32,13 +34,16 @@ def outcome_if_limits_missing(task: AnyTask, claim: Claim, options: Options) -> 
             arguments = codec.arguments(claim.args)
         except BaseException:  # noqa: BLE001  the run decodes the arguments again, and decides what the error means
             return None
+    requests = [_request_of(limit, task, arguments) for limit in missing]
+    if by_operator is not None:
+        requests.append((by_operator, "", 1))
     return Outcome(
         Ended.SNOOZE,
-        error=f"it was enqueued without its task's limits, and now waits for {', '.join(one.limit.name for one in missing)}",
+        error=f"it was enqueued without its task's limits, and now waits for {', '.join(name for name, _, _ in requests)}",
         delay_us=0,
         started=False,
         resumes=bool(claim.flags & Flag.RESUMES),
-        option_changes={"gates": [*options.gates, *(_request_of(limit, task, arguments) for limit in missing)]},
+        option_changes={"gates": [*options.gates, *requests]},
     )
 
 

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
+from relet.contrib.celery.hosted.other_brokers import find_other_brokers, warn_of_other_brokers
 from relet.contrib.celery.hosted.pool import note_result
 from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.tasks import declare_tasks
 from relet.introspection.celery import signals
+from relet.operations.doctor.findings import Findings
 from relet.settings import Settings
 
 if TYPE_CHECKING:
@@ -26,13 +28,25 @@ class HostedAdapter(CeleryAdapter):
         super().__init__(celery, store)
         self.step: ReletStep | None = None
         """The boot step, if this process is Celery's worker or one of its children."""
+        self._has_sent = False
         signals.task_postrun.connect(note_result)
+
+    def findings(self) -> Findings:
+        yield from super().findings()
+        yield from find_other_brokers(self._celery.loader_cls)
+
+    def note_send(self) -> None:
+        """Warn at the first send if another Celery object names another broker."""
+        if not self._has_sent:
+            self._has_sent = True
+            warn_of_other_brokers(self._celery)
 
     def _declare(self) -> None:
         if self.step is None:
             declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
         else:
-            declare_tasks(self.bridge, {}, in_processes=False, hosted_run=partial(HostedRun, self.step.loop))
+            new_run = partial(HostedRun, self.step.loop)
+            declare_tasks(self.bridge, {}, in_processes=False, hosted_run=new_run, default_limits=self.step.time_limits)
 
     def prepare_worker(self, settings: Settings) -> Settings:
         if self.step is None:

@@ -10,7 +10,7 @@ from relet.contrib.celery.atomic import TaskRegistry
 from relet.contrib.celery.control import HostedControl
 from relet.contrib.celery.hosted.adapter import HostedAdapter
 from relet.contrib.celery.hosted.step import ReletStep
-from relet.contrib.celery.hosted.transport import Connection
+from relet.contrib.celery.hosted.transport import connect
 from relet.contrib.celery.own_workers import OwnWorkers
 from relet.introspection.celery import control_being_created, kombu, task_registry
 from relet.runtime.forksafe import cached_property
@@ -67,7 +67,9 @@ class HostedCelery(Celery):
         return amqp
 
     def _connect(self, url: str | None, *args: Any, **options: Any) -> Any:
-        return self.connection_for_write() if self._leads_to_relet(url) else kombu.Connection(url, *args, **options)
+        if self._leads_to_relet(url):
+            return connect(self._relet_adapter.bridge, options)
+        return kombu.Connection(url, *args, **options)
 
     def _leads_to_relet(self, url: str | None) -> bool:
         conf = cast("Any", self).conf
@@ -75,12 +77,12 @@ class HostedCelery(Celery):
 
     def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
         if self._leads_to_relet(url):
-            return Connection.to(self._relet_adapter.bridge)
+            return connect(self._relet_adapter.bridge, kwargs)
         return super().connection_for_write(url, **kwargs)
 
     def connection_for_read(self, url: str | None = None, **kwargs: Any) -> Any:
         if self._leads_to_relet(url):
-            return Connection.to(self._relet_adapter.bridge)
+            return connect(self._relet_adapter.bridge, kwargs)
         return cast("Any", super()).connection_for_read(url, **kwargs)
 
     def __reduce__(self) -> Any:

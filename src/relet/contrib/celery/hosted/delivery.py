@@ -26,7 +26,7 @@ _LOG = get_logger("relet.celery")
 _CALLBACKS = ("accept_callback", "timeout_callback", "callback", "error_callback")
 _UNSUPPORTED_POOL = (
     "Relet cannot follow the tasks of this worker's pool, so it could not tell how they end. Use one of Celery's own "
-    "pools, with Celery 5.5 to 5.7, and without add-ons that replace the pool's apply_async."
+    "pools, with Celery 5.4 to 5.7, and without add-ons that replace the pool's apply_async."
 )
 
 

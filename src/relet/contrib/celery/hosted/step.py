@@ -63,6 +63,11 @@ class ReletStep(bootsteps.StartStopStep):
         signals.worker_shutting_down.connect(self._on_shutdown_signal)
 
     @property
+    def time_limits(self) -> tuple[float | None, float | None]:
+        """The worker's hard and soft time limit, from its flags or else the settings."""
+        return self._consumer.controller.time_limit, self._consumer.controller.soft_time_limit
+
+    @property
     def outgoing(self) -> Outgoing | None:
         """The buffer for events, or None in a child, which has no thread to write it."""
         return self._outgoing if self._has_services and os.getpid() == self._pid else None
@@ -106,9 +111,9 @@ class ReletStep(bootsteps.StartStopStep):
         if demand != self._demand:
             self._retire()
             self._demand = demand
+            self._start_services()
             if all(demand):
                 self._start_worker(*demand)
-            self._start_services()
 
     def _slots(self) -> int:
         consumer = self._consumer

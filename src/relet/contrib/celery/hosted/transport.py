@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import socket
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any
 
+from relet.contrib.celery import connection
 from relet.contrib.celery import transport as sending
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Broadcast, Subscription, publish
@@ -24,18 +25,18 @@ from relet.runtime.events import ignore
 REPLY_POLL_SECONDS = 0.05
 
 
-class Connection(kombu.Connection):
-    """A connection to Relet, which describes itself without the old broker's details."""
+def connect(bridge: Bridge, options: Mapping[str, Any]) -> Connection:
+    """Return a connection to the application's store. Raises SettingsError if none is named."""
+    if bridge.app.settings.source("url") == "default":
+        raise SettingsError(
+            "CELERY_LOADER switches this Celery application to Relet, but no store is named. Nothing was sent or "
+            "received. Set RELET_URL in every process, for example to postgresql://host/database."
+        )
+    return Connection.to(bridge, Transport, options)
 
-    @classmethod
-    def to(cls, bridge: Bridge) -> Connection:
-        """Return a connection to the application's store. Raises SettingsError if none is named."""
-        if bridge.app.settings.source("url") == "default":
-            raise SettingsError(
-                "CELERY_LOADER switches this Celery application to Relet, but no store is named. Nothing was sent or "
-                "received. Set RELET_URL in every process, for example to postgresql://host/database."
-            )
-        return cls(transport=Transport, transport_options={"bridge": bridge})
+
+class Connection(connection.Connection):
+    """A connection to Relet, which describes itself without the old broker's details."""
 
     def info(self) -> dict[str, Any]:
         return {**kombu.Connection.info(self), "transport": "relet", "transport_options": {}}
@@ -52,6 +53,7 @@ class Channel(sending.Channel):
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **options: object) -> None:
         is_event = exchange == self.bridge.celery.conf.event_exchange
         if not (is_event or _is_control(exchange)):
+            self.bridge.celery.relet_adapter.note_send()
             super().basic_publish(message, exchange, routing_key, **options)
             return
         encode_broadcast(self, message, exchange, routing_key)
