@@ -10,6 +10,7 @@ from relet import App, AsyncFlow, Context, Flow, Reject, Retry, RetryLater, Rout
 from relet.errors import DefinitionError, SettingsError, UsageError
 from relet.settings import Settings
 from relet.store.external_tx.receipts import Receipt, take_receipt
+from relet.store.port.run_locks import RunMark
 from relet.testing import relet_test
 from tests.atomic.orms import DjangoShop
 from tests.support.waiting import WAIT_SECONDS, until
@@ -289,14 +290,18 @@ def test_routine_commits_once_for_each_run(one_shop):
 
 @pytest.mark.smoke
 @pytest.mark.slow
-def test_second_run_is_postponed_while_the_first_holds_the_receipt(shop):
+def test_run_is_postponed_while_a_later_one_holds_the_receipt(shop):
     if shop.url.startswith("sqlite"):
         pytest.skip("SQLite lets it wait for the write lock")
     pay, calls = paying(shop, retry=1)
     with relet_test(shop.app) as t, shop.db.connect() as frozen:
         blocked, other = pay.enqueue(1), pay.enqueue(2)
         frozen.run("begin")
-        take_receipt(frozen, Receipt(str(blocked.id), "", blocked.id.hex, 0, 1))
+        take_receipt(
+            frozen,
+            Receipt(str(blocked.id), "", blocked.id.hex, 0, 1),
+            RunMark(blocked.id.bytes, str(blocked.id), 9, 0, 0),
+        )
         t.run_until_idle()
         assert (blocked.state, other.state, calls) == ("scheduled", "succeeded", [2])
         frozen.run("rollback")

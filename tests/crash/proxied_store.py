@@ -88,7 +88,7 @@ class ProxiedStore:
 
     def all_gone(self) -> None:
         """Wait until the server has closed all connections that came through the proxy."""
-        sql = b"select 1 from pg_stat_activity where application_name = 'cut' and datname = current_database()"
+        sql = b"select 1 from pg_stat_activity where starts_with(application_name, 'cut') and datname = current_database()"
         until(lambda: not self.raw.execute(sql).fetchall())
 
 

@@ -15,7 +15,7 @@ from tests.support.waiting import until
 from tests.work.timing import BUSY_HEARTBEAT
 
 CRASHED_CONNECTIONS = (
-    "select 1 from pg_stat_activity where application_name = 'crashing' and datname = current_database()"
+    "select 1 from pg_stat_activity where starts_with(application_name, 'crashing') and datname = current_database()"
 )
 
 

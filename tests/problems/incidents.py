@@ -25,6 +25,7 @@ from relet.settings import Settings
 from relet.store.port.limits import BreakerReport
 from relet.store.port.metrics import PendingStats
 from relet.store.port.outbox import Obstacle, OutboxStall
+from relet.store.port.run_locks import BlockedRun, Blocker
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker
 from tests.docs.pages import ROOT
@@ -293,6 +294,16 @@ def retries_hold_an_order_key(shop: Shop) -> Repair:
     shop.run("post")
     shop.advance(6 * MINUTE)
     return cancels[1]
+
+
+@causes(Kind.TRANSACTION_LEFT_OPEN)
+def frozen_run_holds_a_receipt(shop: Shop) -> Repair:
+    cancel = shop.add("post")
+    (job,) = shop.app.jobs.list(task="post")
+    for _ in range(2):
+        shop.store.report_blocked_run(BlockedRun(UUID(str(job.id)).bytes, 2, Blocker.MYSQL))
+        shop.advance(MINUTE)
+    return cancel
 
 
 @causes(Kind.LIMIT_UNDECLARED)

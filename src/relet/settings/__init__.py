@@ -165,6 +165,11 @@ class Settings(msgspec.Struct, frozen=True):
         return explicit.source if explicit else "default"
 
     @property
+    def max_silence_us(self) -> int:
+        """How long a run may go on while its worker cannot reach the store."""
+        return self.lease_us + self.outage_grace_us
+
+    @property
     def health_rules(self) -> Rules:
         """The thresholds that determine whether a queue or a worker is healthy."""
         return Rules(

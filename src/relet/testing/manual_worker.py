@@ -25,6 +25,7 @@ from relet.job.steps import StepRow
 from relet.maintain.late_jobs import LATE_BATCH, backlogs_behind
 from relet.runtime.clock import Clock, Rng
 from relet.store.port.flows import StepRecord, WriteMode
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
 from relet.testing.crashes import RecordHook
@@ -94,6 +95,7 @@ class ManualWorker:
     """
 
     worker = "test"
+    max_silence_us = 0
 
     def __init__(
         self,
@@ -361,9 +363,9 @@ class ManualWorker:
                 "job depend on the other with after=."
             )
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
+    def begin_effects(self, session_id: bytes, mark: RunMark) -> EffectsTransaction:
         store = self._open_store()
         self._effects.callback(store.close)
-        effects = store.begin_effects(session_id)
+        effects = store.begin_effects(session_id, mark)
         self._effects.callback(effects.roll_back)
         return effects

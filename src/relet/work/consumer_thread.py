@@ -20,7 +20,8 @@ from relet.job.state import State
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Connectivity
-from relet.store.port.store import Notifier, Store
+from relet.store.port.notifier import Notifier
+from relet.store.port.store import Store
 from relet.store.port.values import TurnResult
 from relet.work.activity_log import ActivityLog
 from relet.work.chunk_fill import fill_chunk

@@ -226,6 +226,7 @@ class Worker(WorkerContextManager):
         self._process_pool = ProcessPool(runner, settings, app.tasks, clock, emit, keeps_warm=self._burst is None)
         self._lifespans = Lifespans(app._hooks.workers, self._loop)
         runner.stats = self._stats
+        runner.max_silence_us = settings.max_silence_us
         runner.chunks.queues_counting_calls = config.queues_counting_calls
         runner.executors = Executors(self._loop, self._threads, self._process_pool)
         self._effect_connections = EffectConnections(app.open_store)

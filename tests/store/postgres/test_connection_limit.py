@@ -19,7 +19,7 @@ from relet.store.postgres import connection_limit
 from tests.store.postgres.conftest import Raw
 from tests.support.waiting import until
 
-OWN = "select count(*) from pg_stat_activity where datname = current_database() and application_name = 'relet'"
+OWN = "select count(*) from pg_stat_activity where datname = current_database() and application_name ^@ 'relet'"
 
 
 def connections(raw: Raw) -> int:

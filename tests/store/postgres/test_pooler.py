@@ -30,6 +30,7 @@ from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, decide, ids, new, news, put, put_new
 from tests.store.postgres.conftest import Raw
 from tests.store.postgres.test_notifier import Sleeper
+from tests.store.postgres.test_run_locks import check_only_earlier_runs_end
 from tests.support.programs import require_program
 from tests.support.proxy import PostgresProxy
 from tests.support.waiting import until
@@ -352,3 +353,7 @@ def test_app_transaction_leaks_no_settings_through_a_session_mode_pooler(url: st
             with app.transaction() as db:
                 assert db.execute("show work_mem").fetchone() != ("77kB",)
                 db.execute("set work_mem = 77")
+
+
+def test_earlier_run_is_ended_through_the_pooler(stores: Callable[[], PostgresStore]):
+    check_only_earlier_runs_end(stores)

@@ -104,7 +104,7 @@ def test_job_that_uses_ctx_transaction_takes_five_round_trips(worker: Worker, pr
         return proxy.traffic()
 
     # The claim, the begin with 13 settings, the task's own statement, the settle and the commit.
-    assert [traffic(nothing), traffic(logs)] == [(5, 20), (5, 23)]
+    assert [traffic(nothing), traffic(logs)] == [(5, 21), (5, 24)]
 
 
 def test_polling_for_many_results_takes_one_statement(worker: Worker, proxy: PostgresProxy):

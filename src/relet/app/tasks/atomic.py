@@ -8,29 +8,44 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Generator, Sequence
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
+from threading import Thread
 from typing import Any, NamedTuple, Protocol, cast
 
 from relet.app.binding import Binding, BoundTransaction, bind_transaction
 from relet.app.tasks.awaitables import await_result
 from relet.app.tasks.options import TaskSpec
-from relet.errors import DefinitionError, UsageError, Verdict
+from relet.errors import DefinitionError, StoreError, UsageError, Verdict
 from relet.formats.envelope import require_decrypted
 from relet.formats.textsafe import describe
+from relet.job.job import Claim
 from relet.job.outcome import Reject, Snooze
 from relet.logs import get_logger
 from relet.runtime.clock import Clock
 from relet.settings import Settings
+from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction
+from relet.store.db.call_timer import REPLY_TIMEOUT_US
 from relet.store.external_tx.application import (
     ATOMIC,
     ApplicationDatabase,
     AtomicTransaction,
     atomic_transaction,
     decrypted,
+    is_sqlite_locked,
     storable_json,
 )
-from relet.store.external_tx.receipts import TABLE, Receipt, sign_receipt, take_receipt
+from relet.store.external_tx.background import BackgroundConnector
+from relet.store.external_tx.receipts import (
+    TABLE,
+    Receipt,
+    ReceiptHeld,
+    end_own_transaction,
+    sign_receipt,
+    take_receipt,
+)
+from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
+from relet.store.shared import SharedStore
 
 _LOG = get_logger("relet.atomic")
 
@@ -51,6 +66,8 @@ class AtomicApp(Protocol):
     def settings(self) -> Settings: ...
     @property
     def clock(self) -> Clock: ...
+    @property
+    def _shared_store(self) -> SharedStore: ...
     def _after_write(self, answers: list[Any]) -> object: ...
 
 
@@ -65,8 +82,15 @@ class ReceiptKey(NamedTuple):
 class AtomicRun(Protocol):
     """The run of a job or a step, which an atomic task's receipt belongs to."""
 
+    end_atomic_transaction: Callable[[], object] | None
+    """Set while the transaction is open, for a worker that abandons the run."""
+
+    @property
+    def claim(self) -> Claim: ...
     @property
     def receipt_key(self) -> ReceiptKey: ...
+    @property
+    def mark(self) -> RunMark: ...
 
     def encode_result(self, value: Any) -> str:
         """Return the task's result as JSON."""
@@ -168,18 +192,29 @@ def call_atomically(
         return _call_directly(app, database, call)
     try:
         return _call_once(app, database, run, call)
+    except ReceiptHeld as held:
+        _report_blocked(app, run, held.blocker, held.pid)
+        raise
+    except Snooze as snooze:
+        # SQLite does not tell who has its lock, so suspect an earlier run only if one has ended badly.
+        if snooze.__cause__ is not None and is_sqlite_locked(snooze.__cause__) and any(run.claim.counters):
+            _report_blocked(app, run, Blocker.SQLITE, 0)
+        raise
     except Exception as error:
         # A task can also lose its own connection, again and again. So use no attempt only if a new one fails too.
         if database.is_outage(error):
             with _postponed_by_outage(database):
                 database.begin(None).close()
         raise
+    finally:
+        run.end_atomic_transaction = None
 
 
 def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any]) -> Any:
     key, job_id, flow_round = run.receipt_key
     receipt = Receipt(key, database.name, job_id.hex(), flow_round, app.clock.now())
     keys = app.settings.keys
+    mark = run.mark
     with _postponed_by_outage(database):
         transaction = database.begin(None)
     with closing(transaction):
@@ -191,9 +226,11 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
                 "leave AUTOCOMMIT on."
             )
         with _postponed_by_outage(database, f"Relet could not write to its table {TABLE}. {database.migration_advice}"):
-            saved = take_receipt(transaction.sql, receipt)
+            saved = take_receipt(transaction.sql, receipt, mark)
         if saved is not None:
             return _repeat(run, decrypted(saved, keys))
+        if transaction.sql.vendor == "postgresql" and not transaction.is_nested:
+            run.end_atomic_transaction = functools.partial(_end_transaction, database, receipt, mark)
         with _entered(app, transaction):
             value = call()
             if isinstance(value, Verdict):
@@ -206,6 +243,30 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
             with _postponed_by_outage(database):
                 transaction.commit(lambda: run.confirm_commit(result))
     return value
+
+
+def _end_transaction(database: ApplicationDatabase, receipt: Receipt, mark: RunMark) -> None:
+    """End the session of an abandoned run from another connection. If that fails, the job's next run tries again."""
+    with (
+        suppress(Exception),
+        closing(BackgroundConnector(database, REPLY_TIMEOUT_US)) as connector,
+        connector.connect() as sql,
+    ):
+        end_own_transaction(sql, receipt, mark)
+
+
+def _report_blocked(app: AtomicApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:
+    """Tell the store why the job is postponed, so that every process lists the problem if it lasts."""
+    blocked = BlockedRun(run.claim.job_id, run.claim.epoch, blocker, pid)
+
+    def report() -> None:
+        with suppress(StoreError), app._shared_store.hold() as store:
+            store.report_blocked_run(blocked)
+
+    if loop_runs_here():
+        Thread(target=report, name="relet-report", daemon=True).start()
+    else:
+        report()
 
 
 def _repeat(run: AtomicRun, result: str) -> Any:

@@ -23,7 +23,9 @@ from relet.errors import UsageError
 from relet.formats.ids import id_text
 from relet.introspection.celery import exceptions, registry, serialization
 from relet.job.outcome import Snooze
+from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import atomic_transaction
+from relet.store.port.run_locks import RunMark
 
 _IGNORED = "null"
 """The saved result of a task that has raised `Ignore`."""
@@ -117,6 +119,11 @@ class _Run:
     def __init__(self, task: Any, call: TaskCall) -> None:
         self.call = call
         self.receipt_key = ReceiptKey(id_text(call.claim.job_id), call.claim.job_id)
+        self.claim = claim = call.claim
+        # Celery's own worker has no such run, and uses the app's settings.
+        max_silence_us = getattr(RUNNING.get(None), "host", task.app.relet.settings).max_silence_us
+        self.mark = RunMark(claim.job_id, self.receipt_key.idempotency_key, claim.epoch, 0, max_silence_us)
+        self.end_atomic_transaction: Callable[[], object] | None = None
         self._task = task
 
     def encode_result(self, value: Any) -> str:

@@ -28,7 +28,7 @@ _KINDS_BY_CHECK = {
         Kind.BACKLOG,
     ),
     "breakers": (Kind.BREAKER_OPEN,),
-    "stuck jobs": (Kind.LONG_RUN, Kind.DEPENDENCY_DEAD, Kind.JOBS_BLOCKED),
+    "stuck jobs": (Kind.LONG_RUN, Kind.DEPENDENCY_DEAD, Kind.JOBS_BLOCKED, Kind.TRANSACTION_LEFT_OPEN),
     "flows": (Kind.UNDO_FAILED, Kind.FLOW_HELD, Kind.FLOW_WAITING),
     "schedules": (Kind.SCHEDULE_FAILING, Kind.SCHEDULE_OVERDUE, Kind.SCHEDULE_UNRUNNABLE),
     "limits": (Kind.LIMIT_UNDECLARED, Kind.LIMIT_PAUSED),

@@ -9,7 +9,19 @@ from msgspec.structs import replace
 from relet.formats.moment import from_at
 from relet.formats.redact import urls_to_hosts
 from relet.formats.textsafe import one_line
-from relet.operations.problems import deliveries, failures, inbox, jobs, outbox, queues, runs, schedules, store, workers
+from relet.operations.problems import (
+    deliveries,
+    failures,
+    inbox,
+    jobs,
+    outbox,
+    queues,
+    run_locks,
+    runs,
+    schedules,
+    store,
+    workers,
+)
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.alerts import Silence
@@ -37,6 +49,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     jobs.held_customers,
     runs.blocked_keys,
     runs.long_runs,
+    run_locks.blocked_by_earlier_runs,
     failures.failing_jobs,
     failures.expiring_jobs,
     failures.dead_letters,

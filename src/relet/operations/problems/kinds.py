@@ -38,6 +38,7 @@ class Kind(StrEnum):
     DEPENDENCY_DEAD = auto()
     JOBS_FAILING = auto()
     JOBS_BLOCKED = auto()
+    TRANSACTION_LEFT_OPEN = auto()
     QUEUE_FAILING = auto()
     QUEUE_CLOSED = auto()
     BACKLOG = auto()

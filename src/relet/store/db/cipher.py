@@ -17,7 +17,7 @@ from relet.store.db.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 
 _ALWAYS_DECRYPTED = frozenset(
     {"claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease", "alert_destination"}
-    | {"outbox_reports"}
+    | {"outbox_reports", "blocked_run", "blocked_runs"}
 )
 """The SQL statements whose results are always decrypted, even for a user who may not see encrypted values.
 

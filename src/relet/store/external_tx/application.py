@@ -182,6 +182,11 @@ def is_lasting_sqlite_error(error: BaseException | None) -> bool:
     return getattr(error, "sqlite_errorname", "") == "SQLITE_ERROR"
 
 
+def is_sqlite_locked(error: BaseException) -> bool:
+    """Return whether an ORM's error means that another connection has kept SQLite's write lock."""
+    return getattr(error.__cause__, "sqlite_errorname", "") == "SQLITE_BUSY"
+
+
 def listed(name: str, values: Sequence[object]) -> tuple[str, dict[str, object]]:
     """Return the placeholders and the parameters for `in (…)`."""
     params = {f"{name}_{number}": value for number, value in enumerate(values)}

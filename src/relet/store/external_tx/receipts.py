@@ -2,6 +2,10 @@
 
 The statements follow MySQL's locking rules. `SELECT … FOR UPDATE` on a missing row locks a gap there, and a statement
 on several rows may lock others too. Either would make unrelated jobs wait for each other.
+
+On PostgreSQL, the transaction also takes three advisory locks. The first stands for the receipt, and only one run can
+have it. The second is the digest of the run's mark plus its number, which proves to a later run that this one is outdated.
+By the third, the run's own worker finds it, even if another run has the same number, as `claims=quick` allows.
 """
 
 from __future__ import annotations
@@ -13,6 +17,7 @@ from typing import NamedTuple
 from relet.errors import UsageError
 from relet.job.outcome import Reject, Snooze
 from relet.store.external_tx.application import Sql, listed
+from relet.store.port.run_locks import Blocker, RunMark
 
 TABLE = "jobs_receipt"
 ID_CHARS = 64
@@ -23,9 +28,30 @@ _INSERT = {
     # An insert would wait for another transaction with the same id. The advisory lock makes it give up instead.
     "postgresql": (
         f"insert into {TABLE} ({{columns}}) select {{values}} "
-        "where pg_try_advisory_xact_lock(hashtextextended(:lock, 0)) on conflict do nothing"
+        "where case when pg_try_advisory_xact_lock(hashtextextended(:lock, 0)) then {marking} end on conflict do nothing"
     ),
 }
+_HOLDER = """
+with held as (
+    select pid, cast(classid as bigint) << 32 | cast(objid as bigint) as key from pg_catalog.pg_locks
+    where locktype = 'advisory' and granted and objsubid = 1 and pid <> pg_backend_pid()
+      and database = (select oid from pg_catalog.pg_database where datname = current_database()))
+select {what} from held receipt where receipt.key = hashtextextended(:lock, 0)
+"""
+_FIND_HOLDER = _HOLDER.format(what="pid")
+_END_HOLDER = _HOLDER.format(what="pg_terminate_backend(pid)") + (
+    "and exists (select from held mark where mark.pid = receipt.pid and mark.key between :first and :last)"
+)
+MYSQL_LOCK_TIMEOUT = 1205
+
+
+class ReceiptHeld(Snooze):
+    """Postpones a run, because an earlier one has the receipt in its open transaction."""
+
+    def __init__(self, blocker: Blocker, pid: int = 0) -> None:
+        super().__init__(1, "an earlier run of this job still has its transaction open")
+        self.blocker = blocker
+        self.pid = pid
 
 
 class Receipt(NamedTuple):
@@ -40,17 +66,22 @@ class Receipt(NamedTuple):
     made_at: int
 
 
-def take_receipt(sql: Sql, receipt: Receipt) -> str | None:
+def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> str | None:
     """Insert the receipt and return None, or return the result that an earlier run has committed.
 
     This must be the first statement of its transaction, so that it reads the newest data at every isolation level.
-    Raises Snooze if another run holds the receipt, and Reject if an earlier run has committed only a part.
+    Raises ReceiptHeld if another run holds the receipt. On PostgreSQL, that run's session is ended first if the run is
+    an earlier one. Raises Reject if an earlier run has committed only a part.
     """
-    if _insert_without_waiting(sql, receipt):
+    if _insert_without_waiting(sql, receipt, mark):
         return None
     rows = _read_result(sql, receipt.id)
     if not rows:
-        raise Snooze(1, "an earlier run of this job still has its transaction open")
+        holders = sql.rows(_FIND_HOLDER, lock=receipt.id) if sql.vendor == "postgresql" else []
+        if holders:
+            digest = mark.digest(receipt.name)
+            _end_holder(sql, receipt, digest, digest + mark.number - 1)
+        raise ReceiptHeld(Blocker(sql.vendor), holders[0][0] if holders else 0)
     if rows[0][0] is None:
         raise Reject(
             "An earlier run of this atomic task committed only a part of its writes, by raw SQL or by a statement "
@@ -58,6 +89,24 @@ def take_receipt(sql: Sql, receipt: Receipt) -> str | None:
             "and enqueue a new job if needed."
         )
     return rows[0][0]
+
+
+def end_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> None:
+    """From another connection to PostgreSQL, end the session in which this very run has taken the receipt."""
+    _end_holder(sql, receipt, key := _own_key(receipt, mark), key)
+
+
+def _own_key(receipt: Receipt, mark: RunMark) -> int:
+    return -(mark.digest(f"{receipt.name}@{receipt.made_at}") + mark.number)
+
+
+def _end_holder(sql: Sql, receipt: Receipt, first: int, last: int) -> None:
+    """End the session that holds the receipt, if it also has an advisory lock in this range.
+
+    If the server refuses, as it does for another role's session, the job stays blocked and is reported as a problem.
+    """
+    with suppress(Exception):
+        sql.rows(_END_HOLDER, lock=receipt.id, first=first, last=last)
 
 
 def sign_receipt(sql: Sql, receipt: Receipt, result: str) -> None:
@@ -112,19 +161,34 @@ def _read_result(sql: Sql, receipt_id: str) -> list[tuple[str | None]]:
     return sql.rows(f"select result from {TABLE} where id = :id", id=receipt_id)
 
 
-def _insert_without_waiting(sql: Sql, receipt: Receipt) -> bool:
+def _insert_without_waiting(sql: Sql, receipt: Receipt, mark: RunMark) -> bool:
     if sql.vendor != "mysql":
-        return _insert(sql, receipt)
+        return _insert(sql, receipt, mark)
     sql.run("set @relet_wait = @@innodb_lock_wait_timeout, innodb_lock_wait_timeout = 1")
     try:
         return _insert(sql, receipt)
+    except Exception as error:
+        if any(each.args[:1] == (MYSQL_LOCK_TIMEOUT,) for each in (error, error.__cause__ or error)):
+            raise ReceiptHeld(Blocker.MYSQL) from error
+        raise
     finally:
         with suppress(Exception):  # The connection is lost, which the next statement or the insert's error reports.
             sql.run("set innodb_lock_wait_timeout = @relet_wait")
 
 
-def _insert(sql: Sql, receipt: Receipt, **more: str) -> bool:
+def _insert(sql: Sql, receipt: Receipt, mark: RunMark | None = None, **more: str) -> bool:
     """Insert a row unless its id is taken, and return whether it was inserted."""
     row = receipt._asdict() | more
-    statement = _INSERT[sql.vendor].format(columns=", ".join(row), values=", ".join(f":{name}" for name in row))
-    return sql.run(statement, **row, lock=receipt.id) == 1
+    values = ", ".join(f":{name}" for name in row)
+    statement = _INSERT[sql.vendor].format(columns=", ".join(row), values=values, marking=_marking(mark))
+    keys = {"mark": mark.digest(receipt.name) + mark.number, "own": _own_key(receipt, mark)} if mark else {}
+    return sql.run(statement, **row, **keys, lock=receipt.id) == 1
+
+
+def _marking(mark: RunMark | None) -> str:
+    """Return a true condition that marks a PostgreSQL transaction, and makes the server end it if its host is lost."""
+    if mark is None:
+        return "true"
+    settings = (f"set_config('{name}', '{value}', true)" for name, value in mark.keepalives().items())
+    locks = (f"pg_try_advisory_xact_lock_shared(cast(:{name} as bigint))" for name in ("mark", "own"))
+    return f"concat({', '.join((*locks, *settings))}) <> ''"

@@ -16,7 +16,7 @@ Every implementation follows these rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
@@ -37,15 +37,16 @@ from relet.store.port.leadership import LeadershipPort
 from relet.store.port.limits import LimitPort
 from relet.store.port.maintenance import MaintenancePort
 from relet.store.port.metrics import MetricsPort
+from relet.store.port.notifier import Notifier
 from relet.store.port.order import OrderPort
 from relet.store.port.outbox import OutboxPort
+from relet.store.port.run_locks import RunLocksPort, RunMark
 from relet.store.port.schedules import SchedulePort
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,
     JobUpdates,
     Lane,
-    Notification,
     ReadyPosition,
     Reclaimed,
     SessionInfo,
@@ -137,21 +138,6 @@ class StoreTransaction(Protocol):
         ...
 
 
-class Notifier(Protocol):
-    """A wake-up signal that new work may be available. Signals can be spurious or lost, so workers also poll."""
-
-    def fileno(self) -> int:
-        """Return a file descriptor that becomes readable on a notification, for use with `select`."""
-        ...
-
-    def take(self) -> Collection[Notification]:
-        """Return the notifications that have arrived since the last call.
-
-        Never blocks, and is cheap enough for every claim.
-        """
-        ...
-
-
 KnownClaims = Sequence[ClaimKey] | None
 """The jobs for which a worker asks the store, "Do I still own these?" None asks for all jobs that the worker owns.
 
@@ -170,6 +156,7 @@ class Store(
     WebhookPort,
     InboxPort,
     OutboxPort,
+    RunLocksPort,
     FingerprintPort,
     AdapterPort,
     AlertPort,
@@ -300,8 +287,11 @@ class Store(
         """
         ...
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
-        """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends."""
+    def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:
+        """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends.
+
+        With a `mark`, PostgreSQL first ends the transactions that earlier runs of the same job or step have left open.
+        """
         ...
 
     def mark_as_spare(self) -> None:

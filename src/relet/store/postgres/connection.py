@@ -78,12 +78,25 @@ RELET_SETTINGS = TIMEOUTS | PLANNER_SETTINGS | {"relet_wake.by_notice": "on"}
 `relet_wake.by_notice` is Relet's own setting. Its SQL functions normally send a NOTIFY to wake workers. With this
 setting, they may ask the client to send that NOTIFY after the commit instead.
 """
-USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIMEOUTS | PLANNER_SETTINGS)).encode()
+LOST_HOST_SETTINGS = {
+    "tcp_keepalives_idle": "15",
+    "tcp_keepalives_interval": "5",
+    "tcp_keepalives_count": "3",
+    "tcp_user_timeout": "30000",
+}
+"""The settings with which the server ends a session whose host has been unreachable for 30 s.
+
+The client has given up by then. None of the `TIMEOUTS` applies while the server waits for the rest of a pipeline or
+sends a large result, so a lost host would keep the locks of such a transaction. Behind a pooler they have no use.
+"""
+USE_DEFAULT_SETTINGS = "; ".join(
+    f"set local {name} to default" for name in (*TIMEOUTS, *PLANNER_SETTINGS, "tcp_user_timeout")
+).encode()
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
 USE_RELET_SETTINGS = "; ".join(f"set local {name} = '{value}'" for name, value in RELET_SETTINGS.items()).encode()
 """SQL that applies Relet's timeouts and planner settings to the current transaction."""
 _SET_SESSION_SETTINGS = "; ".join(
-    f"set {name} = '{value}'" for name, value in (RELET_SETTINGS | ISOLATION).items()
+    f"set {name} = '{value}'" for name, value in (RELET_SETTINGS | ISOLATION | LOST_HOST_SETTINGS).items()
 ).encode()
 _RESET_SESSION = (
     b"select count(*), pg_advisory_unlock_all() from pg_prepared_statement(); close all; unlisten *; discard temp; "

@@ -17,16 +17,26 @@ from relet.runtime.clock import SECOND
 from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.turn import fence_of
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
-from relet.store.postgres.connection import DEADLINE_US, USE_DEFAULT_SETTINGS, USE_RELET_SETTINGS
+from relet.store.postgres.connection import (
+    DEADLINE_US,
+    LOST_HOST_SETTINGS,
+    RELET_SETTINGS,
+    USE_DEFAULT_SETTINGS,
+    USE_RELET_SETTINGS,
+)
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.failures import TRANSACTION_TIMED_OUT
+from relet.store.postgres.run_locks import marking_sql
 from relet.store.postgres.turn import all_plain, run_turn_statement
 from relet.store.postgres.turn_updates import bind_logs_and_progress, fits_one_round_trip
-from relet.store.postgres.wire import APPLY_RELET_SETTINGS
+from relet.store.postgres.wire import applying
 
 USER_STATEMENT_DEADLINE_US = 24 * 3600 * SECOND
+_BEFORE_OUTCOME = applying(b"relet_before_outcome", RELET_SETTINGS | LOST_HOST_SETTINGS)
+"""The outcome locks the worker's session, which must be free before any other worker can take over its jobs."""
 
 
 class PostgresEffects(RelationalEffects):
@@ -34,14 +44,15 @@ class PostgresEffects(RelationalEffects):
     its result.
     """
 
-    def __init__(self, db: PostgresDbConnection, session_id: bytes, store: Store) -> None:
+    def __init__(self, db: PostgresDbConnection, session_id: bytes, store: Store, mark: RunMark | None = None) -> None:
+        self._marking_sql = "" if mark is None else marking_sql(db.address, mark)
         super().__init__(db, session_id, store)
         self._schema = db.address.schema
         self.connection.deadline_us = USER_STATEMENT_DEADLINE_US
 
     def _begin(self, db: DbConnection) -> AbstractContextManager[Tx]:
         assert isinstance(db, PostgresDbConnection)
-        return db.long_transaction(USE_DEFAULT_SETTINGS.decode())
+        return db.long_transaction(f"{USE_DEFAULT_SETTINGS.decode()}; {self._marking_sql}")
 
     def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
         self._end_user_statements()
@@ -55,9 +66,9 @@ class PostgresEffects(RelationalEffects):
         tx = self._tx
         assert isinstance(tx, PostgresTx)
         if updates.records or not (fits_one_round_trip(updates) and all_plain([settle])):
-            tx.execute(*APPLY_RELET_SETTINGS)
+            tx.execute(*_BEFORE_OUTCOME)
             return super()._write_outcome(settle, updates)
-        before = [APPLY_RELET_SETTINGS]
+        before = [_BEFORE_OUTCOME]
         # Take locks in the same order as the base class's implementation, to avoid deadlocks.
         if updates:
             before += tx.bind("session_lock_shared", [{"session_id": self._session_id}])

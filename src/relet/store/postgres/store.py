@@ -33,7 +33,9 @@ from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.isolation import Selection, is_item_error
-from relet.store.port.store import EffectsTransaction, KnownClaims, Notifier, StoreTransaction
+from relet.store.port.notifier import Notifier
+from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
+from relet.store.port.store import EffectsTransaction, KnownClaims, StoreTransaction
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,
@@ -61,6 +63,7 @@ from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import read_idle_state, read_session_state, read_state_with_all_claims
 from relet.store.postgres.notifier import PostgresNotifier, SleepState
+from relet.store.postgres.run_locks import end_earlier_runs
 from relet.store.postgres.turn import (
     TurnRunner,
     TurnStatementResult,
@@ -184,8 +187,10 @@ class PostgresStore(RelationalStore):
     def _relax_durability(self, tx: Tx) -> None:
         tx.all("commit_async")
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
-        return PostgresEffects(self._db, session_id, self)
+    def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:
+        if mark is not None and not mark.is_first and (pid := end_earlier_runs(self._db, mark)):
+            self.report_blocked_run(BlockedRun(mark.job_id, mark.epoch, Blocker.STORE, pid))
+        return PostgresEffects(self._db, session_id, self, mark)
 
     def mark_as_spare(self) -> None:
         self._db.is_spare = True

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -41,11 +41,6 @@ ENCODE: dict[str, Encode] = {
 }
 """Encoders from Python values to PostgreSQL's binary format, by type. Arrays are already encoded (see `arrays`)."""
 
-_SET_LOCAL_SETTINGS = (
-    "select " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in RELET_SETTINGS.items())
-).encode()
-
-
 _FAILED = frozenset({ExecStatus.FATAL_ERROR, ExecStatus.BAD_RESPONSE})
 
 
@@ -70,7 +65,13 @@ Bound = tuple[Prepared, Values]
 """A statement with its encoded values."""
 
 
-APPLY_RELET_SETTINGS: Bound = (Prepared(b"relet_apply_settings", _SET_LOCAL_SETTINGS, (), ()), [])
+def applying(name: bytes, settings: Mapping[str, str]) -> Bound:
+    """Return a statement with this name that applies PostgreSQL settings to the current transaction."""
+    calls = ", ".join(f"set_config('{setting}', '{value}', true)" for setting, value in settings.items())
+    return Prepared(name, f"select {calls}".encode(), (), ()), []
+
+
+APPLY_RELET_SETTINGS = applying(b"relet_apply_settings", RELET_SETTINGS)
 """The statement that applies Relet's timeouts and planner settings to the current transaction."""
 
 

@@ -32,6 +32,7 @@ from relet.store.jobs.late_jobs import LateJobMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
 from relet.store.jobs.outbox import OutboxMethods
 from relet.store.jobs.recovery import SessionMethods
+from relet.store.jobs.run_locks import RunLocksMethods
 from relet.store.jobs.turn import write_job_updates, write_settles
 from relet.store.jobs.unique import needs_resolving
 from relet.store.limits.breakers import BreakerMethods
@@ -42,7 +43,9 @@ from relet.store.metrics.health import HealthMethods
 from relet.store.metrics.outages import OutageMethods
 from relet.store.metrics.run_stats import RunStatsMethods, count_runs
 from relet.store.port.insights import Insights
-from relet.store.port.store import EffectsTransaction, Notifier, StoreTransaction
+from relet.store.port.notifier import Notifier
+from relet.store.port.run_locks import RunMark
+from relet.store.port.store import EffectsTransaction, StoreTransaction
 from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, Lane, LimitedQueue, TurnResult, WhileWaiting
 from relet.store.relational.access import AccessMethods
 from relet.store.relational.admin import AdminMethods
@@ -82,6 +85,7 @@ class RelationalStore(
     WebhookMethods,
     InboxMethods,
     OutboxMethods,
+    RunLocksMethods,
     FingerprintMethods,
     AdapterMethods,
     AlertMethods,
@@ -230,7 +234,7 @@ class RelationalStore(
     def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
         """Do nothing, for the same reason."""
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
+    def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:  # noqa: ARG002  SQLite has no sessions to end
         return RelationalEffects(self._db, session_id, self)
 
     def mark_as_spare(self) -> None:

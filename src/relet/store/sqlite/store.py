@@ -23,7 +23,7 @@ from relet.store.jobs.enqueue_routes import SQLITE_ROUTES, NeedsGeneralRoute, Ro
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.turn import delete_claims, fence_of, write_settles
 from relet.store.port.insights import Insights
-from relet.store.port.store import Notifier
+from relet.store.port.notifier import Notifier
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,

@@ -31,6 +31,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.logs.output import print_at_once
 from relet.runtime.clock import FAR_PAST, MS, SECOND, SystemClock, jitter, pause
 from relet.store.open import open_store, working_folder
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobProgress, JobUpdate
 from relet.work.cleanup.libraries import RunLibraries, close_all_sessions, has_sqlalchemy
@@ -101,6 +102,7 @@ class ChildJobServer:
 
     def __init__(self, worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
         self.worker = ""
+        self.max_silence_us = 0
         self.field_check = FieldCheck()
         self._socket = worker_socket
         self._find_task = cache(partial(find_task, main))
@@ -251,6 +253,7 @@ class ChildJobServer:
     def _serve_one(self, begin: StartRun) -> None:
         self._lease_until = self._clock.steady() + begin.lease_left_us
         self.worker = begin.worker
+        self.max_silence_us = begin.max_silence_us
         self._url = begin.url
         self._clean = False
         self._signal_was_early = False
@@ -418,9 +421,9 @@ class ChildJobServer:
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:  # noqa: ARG002  a child has one run
         self._send(AwaitedJobs(job_ids))
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
+    def begin_effects(self, session_id: bytes, mark: RunMark) -> EffectsTransaction:
         """Open a transaction for `ctx.transaction()` on a connection that belongs to this child process."""
-        return self._effect_connections.begin(session_id)
+        return self._effect_connections.begin(session_id, mark)
 
     def _send(self, message: FromChild) -> None:
         with self._send_lock:

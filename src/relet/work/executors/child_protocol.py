@@ -31,6 +31,7 @@ class StartRun(msgspec.Struct, tag="begin"):
     log_level: int
     """The effective level of the worker's root logger."""
     keys: str = ""
+    max_silence_us: int = 0
 
 
 class StopRun(msgspec.Struct, tag="halt"):

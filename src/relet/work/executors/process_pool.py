@@ -295,8 +295,9 @@ class ProcessPool:
     def _send_run(self, child: ChildProcess, run: Run, location: tuple[str, str]) -> None:
         left_us = self._runner.lease_left_us(run.session_id)
         level = root_logger.getEffectiveLevel()
+        worker, silence_us = self._runner.worker, self._runner.max_silence_us
         child.send(
-            StartRun(run.claim, *location, self._runner.worker, run.session_id, left_us, self._url, level, self._keys)
+            StartRun(run.claim, *location, worker, run.session_id, left_us, self._url, level, self._keys, silence_us)
         )
         run.on_recorded = lambda key, answer: self._post(
             lambda: child.run is run and child.send(StepRecorded(run.key, key, answer))

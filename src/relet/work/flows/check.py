@@ -27,6 +27,7 @@ from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.store.db.options import with_changes
 from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow
+from relet.store.port.run_locks import RunMark
 from relet.store.port.values import JobUpdate
 from relet.work.flows.child_jobs import START_PREFIX
 from relet.work.flows.driver import FlowDriver
@@ -276,6 +277,7 @@ class _DryRunHost:
     """A stand-in for the worker (`RunHost`) during a dry run of a flow. It has no lease and writes nothing."""
 
     worker = "check"
+    max_silence_us = 0
 
     def __init__(self, now: int) -> None:
         self._now = now
@@ -293,5 +295,5 @@ class _DryRunHost:
     def lease_left_us(self, session_id: bytes) -> int:  # noqa: ARG002  there is no session
         return FOREVER_US
 
-    def begin_effects(self, session_id: bytes) -> NoReturn:  # noqa: ARG002  there is no session
+    def begin_effects(self, session_id: bytes, mark: RunMark) -> NoReturn:  # noqa: ARG002  there is no session
         raise UsageError("ctx.transaction() is not available during `relet flows check`, which writes nothing.")

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from contextvars import copy_context
-from threading import Lock, Thread
+from threading import Lock
 from typing import Any, cast
 from uuid import UUID, uuid5
 
@@ -33,6 +33,7 @@ from relet.store.connections.blocking_calls import end_in_own_thread
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate
 from relet.work.cleanup.libraries import close_thread_connections, session_cleanup
@@ -196,9 +197,7 @@ class StepTry(Run):
         self.stop = stop
         if self.awaiting is not None:
             self.awaiting.cancel()
-        # Roll back in a new thread, because the step's thread may be using the connection and block it for a long time.
-        if self.effects is not None:
-            Thread(target=self.roll_back, name="relet-undo", daemon=True).start()
+        self.release_locks()
         return self.outcome_if_stopped()
 
     def returned(self, value: Any) -> Outcome:
@@ -211,6 +210,11 @@ class StepTry(Run):
     @property
     def receipt_key(self) -> ReceiptKey:
         return ReceiptKey(self._idempotency_key(), self.row.job_id, self.row.round)
+
+    @property
+    def mark(self) -> RunMark:
+        row = self.row
+        return RunMark(row.job_id, self._idempotency_key(), self._flow.claim.epoch, row.tries, self.host.max_silence_us)
 
     def begin_commit(self) -> None:
         Run.begin_commit(self)

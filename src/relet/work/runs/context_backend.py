@@ -8,6 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from threading import Thread
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ from relet.store.connections.shared_connection import SharedConnection, transact
 from relet.store.db.db_connection import EventLoopDeadlock
 from relet.store.open import store_location
 from relet.store.port.flows import Recorded
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate, JobUsage, LimitPause, LogLine, QueuePause
 from relet.work.claiming.update_buffer import Line, LineKey, key_of
@@ -56,6 +58,8 @@ class RunHost(Protocol):
 
     worker: str
     field_check: FieldCheck
+    max_silence_us: int
+    """How long a run may go on while its worker cannot reach the store, or 0 if there is no real worker."""
 
     def now(self) -> int:
         """Return the wall-clock time in microseconds."""
@@ -76,7 +80,7 @@ class RunHost(Protocol):
         """
         ...
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
+    def begin_effects(self, session_id: bytes, mark: RunMark) -> EffectsTransaction:
         """Open a transaction for `ctx.transaction()` on a dedicated connection."""
         ...
 
@@ -128,6 +132,8 @@ class RunContextBackend(ABC):
     While it is open, Relet's own calls inside the task, such as an enqueue, use this connection too (see
     `relet.store.connections.current.Running`).
     """
+    end_atomic_transaction: Callable[[], object] | None = None
+    """Ends the open transaction of an atomic task from another thread, where the database allows that."""
     has_paused = False
     """True if the task has paused its queue or one of its limits during this run."""
     _connection_wait: ConnectionWait | None = None
@@ -278,7 +284,7 @@ class RunContextBackend(ABC):
             self.context.lease.check()
             try:
                 with self._waiting_for_connection():
-                    effects = self.host.begin_effects(self.session_id)
+                    effects = self.host.begin_effects(self.session_id, self.mark)
             except (StoreError, EventLoopDeadlock) as error:
                 self._outage_error = error
                 raise
@@ -298,6 +304,11 @@ class RunContextBackend(ABC):
     def take_timeout_extension_us(self) -> int:
         """Return by how much to extend this run's timeout, which has run out. Return 0 if the run must stop."""
         return 0 if self._connection_wait is None else self._connection_wait.take_extension_us()
+
+    @property
+    @abstractmethod
+    def mark(self) -> RunMark:
+        """What tells this run's transaction from those of the job's other runs."""
 
     @abstractmethod
     def is_final(self, error: BaseException) -> bool:
@@ -347,6 +358,14 @@ class RunContextBackend(ABC):
         effects = self.detach_effects()
         if effects is not None:
             effects.roll_back()
+
+    def release_locks(self) -> None:
+        """End the open transaction of an abandoned run.
+
+        That takes a new thread, because the task's thread may keep the connection busy for a long time.
+        """
+        if (end := self.end_atomic_transaction if self.effects is None else self.roll_back) is not None:
+            Thread(target=end, name="relet-undo", daemon=True).start()
 
     def detach_effects(self) -> EffectsTransaction | None:
         """Remove the open `ctx.transaction()` from this job and return it, so that no further store call can use it.

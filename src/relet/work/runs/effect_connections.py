@@ -10,6 +10,7 @@ from typing import TypeVar
 from relet.errors import StoreError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.db.db_connection import NoFreeConnection
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction, Store
 from relet.store.port.values import JobUpdates
 
@@ -30,16 +31,16 @@ class EffectConnections:
         self._unused = 0
         """How many connections have stayed idle the whole time since the last call of `close_unused`."""
 
-    def begin(self, session_id: bytes) -> EffectsTransaction:
+    def begin(self, session_id: bytes, mark: RunMark) -> EffectsTransaction:
         """Open a transaction on a dedicated connection. Raises StoreError."""
         while (idle := self._pop_idle()) is not None:
             try:
-                return self._begin_on(idle, session_id)
+                return self._begin_on(idle, session_id, mark)
             except NoFreeConnection:
                 raise
             except StoreError:  # An idle connection may have died. Try the next one instead of failing the task.
                 continue
-        return self._begin_on(self._open_store(), session_id)
+        return self._begin_on(self._open_store(), session_id, mark)
 
     def _pop_idle(self) -> Store | None:
         with suppress(IndexError):
@@ -48,10 +49,10 @@ class EffectConnections:
             return store
         return None
 
-    def _begin_on(self, store: Store, session_id: bytes) -> EffectsTransaction:
+    def _begin_on(self, store: Store, session_id: bytes, mark: RunMark) -> EffectsTransaction:
         store.mark_as_spare()
         try:
-            return _PooledEffects(store.begin_effects(session_id), store, self._release)
+            return _PooledEffects(store.begin_effects(session_id, mark), store, self._release)
         except BaseException:
             _close(store)
             raise

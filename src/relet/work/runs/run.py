@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple, Protocol
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -36,6 +37,7 @@ from relet.job.stored_texts import KEPT_UP
 from relet.logs import get_logger
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.runtime.clock import SECOND, Rng, ticks
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
@@ -349,6 +351,11 @@ class Run(RunContextBackend):
     @property
     def receipt_key(self) -> ReceiptKey:
         return ReceiptKey(self.context.idempotency_key, self.claim.job_id)
+
+    @property
+    def mark(self) -> RunMark:
+        claim = self.claim
+        return RunMark(claim.job_id, str(UUID(bytes=claim.job_id)), claim.epoch, 0, self.host.max_silence_us)
 
     def encode_result(self, value: Any) -> str:
         result = self.registered.codec.encode_result(value)

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
-from threading import Lock, Thread
+from threading import Lock
 from typing import NamedTuple
 from uuid import UUID
 
@@ -22,6 +22,7 @@ from relet.maintain.late_jobs import backlogs_behind
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, Rng, ticks
 from relet.runtime.events import Emitter, ignore
 from relet.store.port.flows import StepRecord, WriteMode
+from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import Backlog, JobUpdate, JobUsage, Passes
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, GuardedOutcome, WorkerBreakers
@@ -74,6 +75,7 @@ class Runner:
         self.prepared_tasks = PreparedTasks(registry)
         self.worker = worker
         self.field_check = FieldCheck()
+        self.max_silence_us = 0
         self.runs: dict[ClaimKey, Run] = {}
         self._fork_handlers = ForkHandlers(lambda: tuple(self.runs.values()))
         self.ended: deque[tuple[bytes, Settle] | SettledElsewhere] = deque()
@@ -111,7 +113,7 @@ class Runner:
         self.on_timer_set: Callable[[int], None] = ignore
         """Called when a timer, such as a timeout, is set for a job. The argument is the time at which it is due."""
         self.lease_deadline: Callable[[], int] = lambda: FAR_FUTURE
-        self.open_effects: Callable[[bytes], EffectsTransaction] = _no_effects
+        self.open_effects: Callable[[bytes, RunMark], EffectsTransaction] = _no_effects
         self._clock = clock
         self._rng = rng
         self._emit = emit
@@ -379,9 +381,7 @@ class Runner:
             return
         self.abandoned += 1
         self._emit_for_run("job.abandoned", run)
-        if run.effects is not None:
-            # Roll back in a new thread, because the task's thread may keep the connection busy for a long time.
-            Thread(target=run.roll_back, name="relet-undo", daemon=True).start()
+        run.release_locks()
 
     def _emit_for_run(self, event: str, run: Run) -> None:
         self._emit(event, job=str(UUID(bytes=run.claim.job_id)), task=run.claim.task, epoch=run.claim.epoch)
@@ -486,8 +486,8 @@ class Runner:
             self.waits.pop(key, None)
         self.on_wait()
 
-    def begin_effects(self, session_id: bytes) -> EffectsTransaction:
-        return self.open_effects(session_id)
+    def begin_effects(self, session_id: bytes, mark: RunMark) -> EffectsTransaction:
+        return self.open_effects(session_id, mark)
 
 
 _PASSED = Outcome(Ended.SUCCESS)
@@ -497,5 +497,5 @@ _TASK_AND_COUNTERS = attrgetter("task", "counters")
 _KEY = attrgetter("key")
 
 
-def _no_effects(_session_id: bytes) -> EffectsTransaction:
+def _no_effects(_session_id: bytes, _mark: RunMark) -> EffectsTransaction:
     raise UsageError("ctx.transaction() is not available, because this job runs without a connection to a database.")

@@ -1,0 +1,45 @@
+"""Keep the workers' reports of jobs that are blocked by an earlier run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.formats.envelope import key_of
+from relet.runtime.clock import DAY, MINUTE
+from relet.store.db.contention import StoreMethods, retry_transient
+from relet.store.db.db_connection import Row, now_in
+from relet.store.port.run_locks import BlockedRun, Blocker
+
+REPORTS = "blocked-runs"
+"""The key of the reports among the store's expiring values."""
+MAX_REPORTS = 200
+KEEP_POSTPONED_US = 5 * MINUTE
+"""Each run of a postponed job renews its report, but may first have to wait in its queue."""
+KEEP_RUNNING_US = DAY
+
+
+class RunLocksMethods(StoreMethods):
+    """The SQL implementation of `RunLocksPort`."""
+
+    def report_blocked_run(self, run: BlockedRun) -> None:
+        field = run.job_id.hex()
+        keep_us = KEEP_RUNNING_US if run.blocker is Blocker.STORE else KEEP_POSTPONED_US
+        with self._db.write() as tx:
+            now = now_in(tx)
+            earlier = _decoded(tx.all("blocked_run", key=REPORTS, field=field))
+            since_at = next((each.since_at for each in earlier if each.pid == run.pid), now)
+            value = msgspec.json.encode(replace(run, since_at=since_at, seen_at=now)).decode()
+            tx.run("adapter_value_put", key=REPORTS, field=field, value=value, keep_us=keep_us)
+
+    @retry_transient
+    def blocked_runs(self) -> list[BlockedRun]:
+        with self._db.single_read() as tx:
+            return _decoded(tx.all("blocked_runs", key=REPORTS, limit=MAX_REPORTS))
+
+
+def _decoded(rows: Iterable[Row]) -> list[BlockedRun]:
+    """Decode reports, except those whose encryption key this process lacks."""
+    return [msgspec.json.decode(value, type=BlockedRun) for (value,) in rows if not key_of(value)]

@@ -1,0 +1,8 @@
+-- The reports of jobs that are blocked by an earlier run. See `port/run_locks.py`.
+
+-- name: blocked_run
+-- The subtraction keeps the planner from using the index of expiry times.
+select v.value from relet.adapter_value v where v.key = :key and v.field = :field and v.expires_at - relet.now_us() > 0;
+
+-- name: blocked_runs
+select v.value from relet.adapter_value v where v.key = :key and v.expires_at - relet.now_us() > 0 limit :limit;
