@@ -43,6 +43,7 @@ def holding(shop, receipt, mark):
                 return False
 
         yield is_open
+        connection.invalidate()  # A rollback would fail if the session has been ended.
 
 
 def try_run(shop, receipt, mark):

@@ -16,6 +16,11 @@ from tests.atomic.orms import DjangoShop
 from tests.support.waiting import WAIT_SECONDS, until
 
 
+def blocked_runs(app):
+    with app._shared_store.hold() as store:
+        return store.blocked_runs()
+
+
 def paying(shop, **options):
     calls = []
 
@@ -304,6 +309,7 @@ def test_run_is_postponed_while_a_later_one_holds_the_receipt(shop):
         )
         t.run_until_idle()
         assert (blocked.state, other.state, calls) == ("scheduled", "succeeded", [2])
+        assert [report.job_id for report in until(lambda: blocked_runs(shop.app))] == [blocked.id.bytes]
         frozen.run("rollback")
         t.play("2s")
         assert (blocked.state, calls) == ("succeeded", [2, 1])
