@@ -2,14 +2,16 @@
 
 There are one job and two workers. A worker claims the job, runs it, and settles it with a message that may be late,
 lost or repeated. The reply to a claim may be lost too. At any moment a lease can expire, a session can be reclaimed,
-and a worker can die and return with a new session. `Rules` selects the checks that the store makes. The default matches
-the real store, and each weaker set must produce a violation.
+and a worker can die and return with a new session. An outage of the store lets all leases expire at once. `Rules` selects
+the checks that the store and the workers make. The default matches Relet with the setting `outage_grace`, and each weaker
+set must produce a violation.
 
 These invariants are checked in every state:
 
     I2  At most one final settle is accepted.
     I3  A settle is accepted only for the current claim.
     I6  A claim under a valid lease is never revoked.
+    I8  A worker that is back in time after an outage keeps its job.
     I1  The job can still finish, given a fair scheduler.
 """
 
@@ -24,19 +26,27 @@ SESSIONS = 3
 MOST_CLAIMS = 3
 
 LIVE, LAPSED, ENDED, UNBORN = "live", "lapsed", "ended", "unborn"
+RECONNECTING = "reconnecting"
+"""The lease has expired in an outage, and the time that workers leave each other to renew is not over."""
 READY, RUNNING, DONE = "ready", "running", "done"
 IDLE, WORKS, WAITS = "idle", "works", "waits"
 
 
 @dataclass(frozen=True)
 class Rules:
-    """The checks that the store makes."""
+    """The checks that the store and the workers make."""
 
     fence: Literal["job, session, epoch", "job, session", "job that runs", "job", "nothing"] = "job, session, epoch"
     second_look: bool = True
     """A reclaim checks the lease again after taking its lock."""
     live_claims: bool = True
     """A claim is made only under a session that has not ended."""
+    outage_grace: bool = True
+    """A run goes on past its lease. A frozen worker behaves like this too."""
+    waits_after_outage: bool = True
+    """A reclaimer leaves the other workers time to renew after an outage."""
+    allows_overlap: bool = True
+    """If False, two runs at the same time count as a violation."""
 
 
 class Settle(NamedTuple):
@@ -78,29 +88,44 @@ def steps(world: World, rules: Rules) -> Iterator[Step]:
     """Yield every possible next step, with the resulting state."""
     if world.fault:
         return
+    if not rules.allows_overlap and all(worker.doing == WORKS for worker in world.workers):
+        yield "both workers run the job", world._replace(fault="two runs overlap")
     for number, worker in enumerate(world.workers):
         yield from _worker_steps(world, number, worker, rules)
     for message in world.net:
         yield from _deliver(world, message, rules)
+    after_outage = world._replace(doomed=-1)  # The outage ends the reclaimer's call too.
     for session, state in enumerate(world.sessions):
         if state == LIVE:
-            yield f"lease of {session} lapses", _session(world, session, LAPSED)
-        if state == LAPSED and world.doomed < 0:
+            after_outage = _lapse(after_outage, session, RECONNECTING, rules)
+        if state in (LIVE, RECONNECTING):
+            yield f"lease of {session} lapses", _lapse(world, session, LAPSED, rules)
+        if world.doomed < 0 and (state == LAPSED or (state == RECONNECTING and not rules.waits_after_outage)):
             yield f"reclaimer finds {session}", world._replace(doomed=session)
+    yield "the store is away for a whole lease", after_outage
     if world.doomed >= 0:
         yield f"reclaimer ends {world.doomed}", _reclaim(world, rules)
 
 
+def _lapse(world: World, session: int, state: str, rules: Rules) -> World:
+    """Let a lease expire. Without the grace, its worker has stopped the run by then."""
+    world = _session(world, session, state)
+    for number, worker in enumerate(world.workers):
+        if (worker.session, worker.doing) == (session, WORKS) and not rules.outage_grace:
+            _, world = next(_send(world, number, worker._replace(doing=WAITS)))
+    return world
+
+
 def _worker_steps(world: World, number: int, worker: Worker, rules: Rules) -> Iterator[Step]:
     session, state = worker.session, world.sessions[worker.session]
-    if state in (LIVE, LAPSED):
+    if state in (LIVE, LAPSED, RECONNECTING):
         yield f"worker {number} renews {session}", _session(world, session, LIVE)
     may_claim = state == LIVE or (state == ENDED and not rules.live_claims)
     if worker.doing == IDLE and world.place == READY and may_claim and world.epoch < MOST_CLAIMS:
         held = world._replace(place=RUNNING, holder=session, epoch=world.epoch + 1)
         yield f"worker {number} claims", _worker(held, number, worker._replace(doing=WORKS, epoch=held.epoch))
         yield f"worker {number} claims, answer lost", held
-    if worker.doing == IDLE and world.place == RUNNING and world.holder == session and state != ENDED:
+    if worker.doing == IDLE and world.place == RUNNING and world.holder == session and state == LIVE:
         found = worker._replace(doing=WORKS, epoch=world.epoch)
         yield f"worker {number} finds its lost claim", _worker(world, number, found)
     if worker.doing == WORKS:
@@ -167,6 +192,8 @@ def _reclaim(world: World, rules: Rules) -> World:
     held = world.place == RUNNING and world.holder == session
     if held and state == LIVE:
         world = world._replace(fault=f"the claim of {session} was taken away under a good lease")
+    if held and state == RECONNECTING:
+        world = world._replace(fault=f"the claim of {session} was taken away right after an outage")
     ended = _session(world, session, ENDED)
     return ended._replace(place=READY, holder=-1) if held else ended
 

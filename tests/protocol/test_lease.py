@@ -38,6 +38,18 @@ def test_model_checker_shows_that_a_lease_must_be_rechecked_before_requeuing_job
     assert "good lease" in explore(Rules(second_look=False)).fault
 
 
+def test_model_checker_shows_that_workers_must_wait_for_each_other_after_an_outage():
+    assert "after an outage" in explore(Rules(waits_after_outage=False)).fault
+
+
+@pytest.mark.slow
+def test_runs_overlap_only_if_they_may_go_on_past_their_lease():
+    strict = explore(Rules(outage_grace=False, allows_overlap=False))
+
+    assert (strict.fault, strict.stuck) == ("", None)
+    assert explore(Rules(allows_overlap=False)).fault == "two runs overlap"
+
+
 @pytest.mark.slow
 def test_model_checker_shows_that_claiming_without_a_lease_can_leave_a_job_stuck():
     stuck = explore(Rules(live_claims=False)).stuck
