@@ -82,7 +82,7 @@ def promote(rig: Rig) -> tasks.Promote:
 
 
 def reclaim(rig: Rig) -> tasks.Reclaim:
-    return tasks.Reclaim(LEASE_US, SECOND, lambda: True, lambda: None, rig.work, rig.emit)
+    return tasks.Reclaim(LEASE_US, SECOND, lambda: tasks.StoreContact(DAY, False), lambda: None, rig.work, rig.emit)
 
 
 def claim_and_refuse_one(rig: Rig) -> tuple[Worker, bytes]:

@@ -13,7 +13,7 @@ from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
 from relet.maintain.schedules import FireSchedules
-from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Prune, Reclaim, ReclaimLocal
+from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Prune, Reclaim, ReclaimLocal, StoreContact
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import MS, SECOND, Ids, ManualClock
@@ -65,7 +65,9 @@ def claim(store: Store) -> None:
 def test_job_of_a_worker_whose_lease_expired_is_put_back_in_the_queue(store: Store, clock: ManualClock) -> None:
     claim(store)
     recorder = Recorder()
-    task = Reclaim(LEASE, HEARTBEAT, lambda: True, lambda: None, recorder.on_work, recorder.emit)
+    task = Reclaim(
+        LEASE, HEARTBEAT, lambda: StoreContact(0, follows_outage=False), lambda: None, recorder.on_work, recorder.emit
+    )
     task.run(store)
     assert recorder.work == []
     clock.advance(LEASE + 1)
@@ -81,13 +83,14 @@ def test_worker_whose_own_heartbeat_is_late_does_not_declare_others_dead_at_once
 ) -> None:
     claim(store)
     clock.advance(LEASE + 1)
-    recorder, fresh, renewals = Recorder(), [False], list[int]()
-    task = Reclaim(LEASE, HEARTBEAT, lambda: fresh[0], lambda: renewals.append(1), recorder.on_work, recorder.emit)
+    recorder, contact, renewals = Recorder(), [None], list[int]()
+    task = Reclaim(LEASE, HEARTBEAT, lambda: contact[0], lambda: renewals.append(1), recorder.on_work, recorder.emit)
     task.run(store)
     assert renewals == [1]
-    fresh[0] = True
-    assert task.run(store) == HEARTBEAT
+    contact[0] = StoreContact(HEARTBEAT - 1, follows_outage=True)
+    assert task.run(store) == 1
     assert recorder.work == []
+    contact[0] = StoreContact(HEARTBEAT, follows_outage=True)
     task.run(store)
     assert recorder.work == [True]
 

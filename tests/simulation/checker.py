@@ -301,14 +301,17 @@ class InvariantChecker:
             lapsed < 0, f"{process.name} began {_short(key[0])}/{key[1]} {lapsed} µs after its lease had lapsed"
         )
 
-    def goes_on(self, process: Process, session: bytes, key: Key) -> None:
-        """Check that an interruptible job is not still running after its lease expired.
+    def goes_on(self, process: Process, session: bytes, key: Key, grace_us: int) -> None:
+        """Check that an interruptible job is not still running after its lease and its outage grace expired.
 
         Not called for frozen workers.
         """
         lapsed = self._world.now - self.leases.get(session, 0)
+        if lapsed >= 0:
+            self.note(f"{process.name} ends {_short(key[0])}/{key[1]} past its lease")
         self._require(
-            lapsed < 0, f"{process.name} still runs {_short(key[0])}/{key[1]} {lapsed} µs after its lease has lapsed"
+            lapsed < grace_us,
+            f"{process.name} still runs {_short(key[0])}/{key[1]} {lapsed} µs after its lease has lapsed",
         )
 
     def returned(self, key: Key) -> None:

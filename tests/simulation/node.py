@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from relet.app.tasks.task import AnyTask
 from relet.clock import MS, SECOND, Ids
 from relet.job.outcome import Ended, Outcome
-from relet.maintain.tasks import HonourCancels, MaintenanceTask, Promote, Reclaim
+from relet.maintain.tasks import HonourCancels, MaintenanceTask, Promote, Reclaim, StoreContact
 from relet.runtime.events import silent
 from relet.store.port.values import SessionInfo, SessionStats, SessionStatus, TurnResult
 from relet.work.claiming.actions import Action, FetchClaims, FetchLanes, ListClaims, Probe, ReportOutcomes, Sleep, Turn
@@ -21,6 +21,7 @@ from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.consumer import Consumer
 from relet.work.connection import classify_error
 from relet.work.heartbeat import Heartbeat, HeartbeatStep
+from relet.work.lease_expiry import LeaseExpiry
 from relet.work.runs.run import Run, RunStop
 from relet.work.runs.runner import Executors, Runner, SettledElsewhere
 from tests.simulation.checker import InvariantChecker
@@ -65,6 +66,13 @@ class Node:
             SimulatedExecutor(self, solo=False), SimulatedExecutor(self, solo=False), SimulatedExecutor(self, solo=True)
         )
         self.runner.lease_deadline = lambda: self.heartbeat.deadline
+        self.heartbeat.is_busy = lambda: bool(self.runner.runs)
+        self.lease_expiry = LeaseExpiry(self.runner, self.heartbeat)
+        self.lease_expiry.fence = self._fence
+        self.lease_expiry.on_overdue = lambda: self._post(
+            lambda consumer, now: consumer.doubt_session() if now >= self.heartbeat.deadline else None
+        )
+        self.runner.on_started = self._wake_heartbeat
         self.runner.on_ended = self._run_ended
         self.runner.breakers = self.consumer.breakers
         self.runner.on_timer_set = self._watch_at
@@ -246,7 +254,7 @@ class Node:
     def _open(self) -> None:
         session_id, sent_at = self.ids.session(), self.clock.steady()
         info = SessionInfo(session_id, self.process.name, "host", 1, (), (SimTask.name,), slots=self._config.slots)
-        info = replace(info, seat=self._config.seat)
+        info = replace(info, seat=self._config.seat, outlasts_lease=bool(self._config.outage_grace_us))
 
         def opened(_: Any) -> None:
             self.session_id = session_id
@@ -300,11 +308,9 @@ class Node:
         if at != self._watch_wakes:
             return
         self._watch_wakes = 2**62
-        now, session_id = self.clock.steady(), self.runner.session
-        if session_id is not None and self.heartbeat.live and now >= self.heartbeat.deadline:
-            self._fence(session_id, "the lease could not be renewed in time")
-        elif self.heartbeat.live and now < self.heartbeat.deadline:
-            self._watch_at(self.heartbeat.deadline)
+        now = self.clock.steady()
+        if (deadline := self.lease_expiry.check(now)) is not None:
+            self._watch_at(deadline)
         if (soonest := self.runner.sweep(now)) is not None:
             self._watch_at(max(soonest, now + MS))
 
@@ -318,7 +324,7 @@ class Node:
         """
         lease = self.checker.leases.get(run.session_id, 0)
         if not run.handle.get("stubborn") and self.process.frozen_until < lease - self._config.lease_us:
-            self.checker.goes_on(self.process, run.session_id, run.key)
+            self.checker.goes_on(self.process, run.session_id, run.key, self._config.outage_grace_us)
 
     # ── the maintenance thread ────────────────────────────────────────────────────────────────────────────────────
     def _begin_maintenance(self) -> None:
@@ -326,7 +332,7 @@ class Node:
             return
         config = self._config
         tasks: list[MaintenanceTask] = [
-            Reclaim(config.lease_us, config.heartbeat_us, self._fresh, self._renew_now, self.work, silent),
+            Reclaim(config.lease_us, config.heartbeat_us, self._contact, self._renew_now, self.work, silent),
             Promote(config.poll_us, self.work),
             HonourCancels(),
             *self.more_maintenance(self),
@@ -344,8 +350,8 @@ class Node:
 
         self._post(hear)
 
-    def _fresh(self) -> bool:
-        return self.heartbeat.is_fresh(self.clock.steady())
+    def _contact(self) -> StoreContact | None:
+        return self.heartbeat.contact(self.clock.steady())
 
     def work(self, *, again: bool) -> None:
         self._post(lambda consumer, _: consumer.notify_work(again=again))

@@ -247,11 +247,11 @@ class SeatForTwo(FaultyStore):
 
 
 STORES: dict[str, tuple[type[FaultyStore], int]] = {
-    "no fence": (NotFenced, 10),
-    "fence by state only": (FencedByState, 10),
-    "fence by id only": (FencedById, 10),
-    "settle accepted after reclaim": (SettledAfterReclaim, 113),
-    "renewal resurrects an ended session": (Resurrecting, 159),
+    "no fence": (NotFenced, 15),
+    "fence by state only": (FencedByState, 15),
+    "fence by id only": (FencedById, 15),
+    "settle accepted after reclaim": (SettledAfterReclaim, 322),
+    "renewal resurrects an ended session": (Resurrecting, 161),
     "lease from the worker's clock": (LeasedByWorkersClock, 0),
     "reclaim of good leases": (ReclaimedOnSight, 0),
     "a slot is free before its job has ended": (LeakingSlots, 0),
@@ -262,7 +262,7 @@ STORES: dict[str, tuple[type[FaultyStore], int]] = {
     "postponed jobs stay asleep after the breaker closes": (PostponingForever, 4),
     "dependencies are ignored": (IgnoringDependencies, 1),
     "parents that forget their children": (ForgettingChildren, 1),
-    "a batch that does not count failures": (Miscounting, 14),
+    "a batch that does not count failures": (Miscounting, 16),
     "due times that are passed over": (Skipping, 52),
     "two active workers for one seat": (SeatForTwo, 5),
     "a firing that is forgotten": (FiringAgain, 4),
@@ -293,5 +293,5 @@ def node_with(consumer: type[Consumer] = Consumer, heartbeat: type[Heartbeat] = 
 
 WORKERS: dict[str, tuple[type[Node], int]] = {
     "claims whose answer was lost are never looked for": (node_with(consumer=BlindToLostClaims), 5),
-    "the worker does not fence itself": (node_with(heartbeat=Unfenced), 55),
+    "the worker does not fence itself": (node_with(heartbeat=Unfenced), 117),
 }

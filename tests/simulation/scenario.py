@@ -36,6 +36,9 @@ from tests.store.invariants import check_invariants
 
 LEASE_US = 4 * SECOND
 HEARTBEAT_US = 1_300 * MS
+BUSY_HEARTBEAT_US = 500 * MS
+OUTAGE_GRACE_US = 3 * SECOND
+"""Some faults outlast it, and others do not."""
 SLOTS = 3
 STORM_US = 16 * SECOND
 CALM_US = 150 * SECOND
@@ -78,6 +81,8 @@ class Scenario:
         self._rules = breakers(Random(f"circuits {seed}")) if seed % 5 == 4 else {}
         self._config = WorkerConfig(SLOTS, 500, LEASE_US, HEARTBEAT_US, 2 * SECOND, tasks=(TASK,), breakers=self._rules)
         self._config = replace(self._config, seat="s" if seed % 7 == 5 else "")
+        if seed % 4 == 2:
+            self._config = replace(self._config, busy_heartbeat_us=BUSY_HEARTBEAT_US, outage_grace_us=OUTAGE_GRACE_US)
         self.checker.turns.trusts = self._trusts
         self._ids = Ids(StoreClock(world), world.rng)
         self._client = Process("client")
@@ -305,12 +310,16 @@ class Scenario:
         node.process.cut_until = self.world.now + us
         self.checker.note(f"{node.process.name} is cut off for {us / 1e6:.1f} s")
 
-    def _away(self) -> None:
-        us = self.world.between(SECOND, 2 * LEASE_US)
+    def _away(self, shortest_us: int = SECOND) -> None:
+        us = self.world.between(shortest_us, 2 * LEASE_US)
         self.wire.down_until = self.world.now + us
         for node in self.nodes.values():
             node.process.faulted_at = self.wire.down_until
         self.checker.note(f"the store is away for {us / 1e6:.1f} s")
+
+    def _outage_under_slow_job(self) -> None:
+        self._enqueue_orders([self._new("slow")])
+        self.world.after(SECOND, partial(self._away, LEASE_US))
 
     def _jump(self) -> None:
         us = self.world.rng.choice((-1, 1)) * self.world.between(SECOND, 2 * SECOND)
@@ -343,6 +352,8 @@ class Scenario:
         if self._seed % 3 == 2:
             own = Random(self._seed)
             world.at(own.randint(0, SECOND), partial(self._tick, own))
+        if self._config.outage_grace_us:
+            world.at(world.between(0, STORM_US // 2), self._outage_under_slow_job)
         if self._keyed:
             world.at(0, partial(self._keys, Random(f"keys {self._seed}")))
         if self._rules:

@@ -106,6 +106,11 @@ def test_simulated_scenarios_include_a_standby_worker_taking_over():
 
 
 @pytest.mark.slow
+def test_simulated_scenarios_include_runs_that_go_on_past_their_lease():
+    assert any("past its lease" in line for seed in range(2, 40, 4) for line in simulate_once(seed).log)
+
+
+@pytest.mark.slow
 def test_simulated_scenarios_include_the_rejection_of_late_results():
     assert any(simulate_once(seed).refused for seed in range(10, 40))
 

@@ -79,6 +79,7 @@ class Worker:
         rank: int = 0,
         former: bytes = b"",
         routines: tuple[str, ...] | None = None,
+        outlasts_lease: bool = False,
     ) -> None:
         self.store = store
         self.id = IDS.session()
@@ -99,6 +100,7 @@ class Worker:
             seat_rank=rank,
             former=former,
             routines=routines,
+            outlasts_lease=outlasts_lease,
         )
         store.open_session(self.info, lease_us)
 

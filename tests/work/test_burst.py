@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 from threading import Event
 from typing import Any
@@ -13,6 +14,7 @@ from relet import App, Flow, Limit, Retry, State, chain
 from relet.errors import StoreUnavailable, UsageError
 from relet.runtime.clock import HOUR, MS, SECOND, SystemClock
 from relet.work.burst import Burst, BurstMonitor
+from tests.store.helpers import Worker
 from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
@@ -233,4 +235,15 @@ def test_burst_worker_exits_once_its_rate_limited_queue_is_empty(app: App) -> No
     app.queue("default", rate="1/min")
     job = app.task(nothing).enqueue()
     assert run_burst(app).is_complete
+    assert job.state is State.SUCCEEDED
+
+
+@pytest.mark.slow
+def test_burst_worker_waits_for_a_job_that_may_outlast_its_lease_and_then_runs_it(app: App) -> None:
+    job = app.task(nothing, name="t").enqueue()
+    with closing(app.open_store()) as store:
+        until(lambda: Worker(store, lease_us=SECOND, outlasts_lease=True).claim())
+        until(lambda: not any(session.live for session in store.insights.sessions()))
+
+    assert run_burst(app, lease="6s").is_complete
     assert job.state is State.SUCCEEDED

@@ -3,12 +3,11 @@
 from random import Random
 from types import SimpleNamespace
 
-from relet.clock import SECOND, ManualClock
-from relet.runtime.events import silent
+from relet.clock import SECOND
 from relet.store.port.values import RunControl, SessionStatus
 from relet.work.claiming.config import WorkerConfig
 from relet.work.heartbeat import Heartbeat, HeartbeatPlan, HeartbeatStep
-from relet.work.watchdog import Watchdog
+from relet.work.lease_expiry import LeaseExpiry
 
 KEY = (b"j" * 16, 1)
 OTHER = (b"k" * 16, 1)
@@ -43,15 +42,14 @@ def test_worker_polls_for_commands_every_second_but_renews_its_lease_only_at_the
 
 def test_watchdog_stops_all_jobs_exactly_at_the_lease_deadline() -> None:
     heartbeat = make_heartbeat()
-    watchdog = Watchdog(SimpleNamespace(session=b"session"), heartbeat, None, None, ManualClock(), silent)
+    expiry = LeaseExpiry(SimpleNamespace(session=b"session", runs={}), heartbeat)
     fenced = []
-    watchdog.fence = lambda session_id, _reason: fenced.append(session_id)
+    expiry.fence = lambda session_id, _reason: fenced.append(session_id)
 
-    assert watchdog._check_lease(heartbeat.deadline - 1) == heartbeat.deadline
+    assert expiry.check(heartbeat.deadline - 1) == heartbeat.deadline
     assert fenced == []
-    watchdog._check_lease(heartbeat.deadline)
+    expiry.check(heartbeat.deadline)
     assert fenced == [b"session"]
-    watchdog._wake.close()
 
 
 def test_renewed_lease_is_timed_from_when_the_heartbeat_was_sent() -> None:
@@ -141,10 +139,39 @@ def test_worker_keeps_retrying_when_it_fails_to_register_with_the_store() -> Non
     assert not heartbeat.live
 
 
-def test_heartbeat_counts_as_fresh_until_half_of_the_lease_duration_has_passed() -> None:
+def test_half_a_lease_without_a_renewal_counts_as_an_outage() -> None:
     heartbeat = make_heartbeat()
-    assert heartbeat.is_fresh(45 * SECOND)
-    assert not heartbeat.is_fresh(45 * SECOND + 1)
+    assert heartbeat.contact(45 * SECOND) == (45 * SECOND, False)
+    assert heartbeat.contact(45 * SECOND + 1) is None
+
+    heartbeat.handle_reply(live(), HeartbeatStep.RENEW, 50 * SECOND, 50 * SECOND, ())
+    assert heartbeat.contact(51 * SECOND) == (SECOND, True)
+
+
+def test_longest_allowed_heartbeat_interval_does_not_count_as_an_outage() -> None:
+    heartbeat = make_heartbeat(120 * SECOND, 60 * SECOND)
+    heartbeat.handle_reply(live(), HeartbeatStep.RENEW, 61 * SECOND, 61 * SECOND, ())
+    assert heartbeat.contact(62 * SECOND) == (62 * SECOND, False)
+
+
+def test_only_a_busy_worker_renews_its_lease_more_often() -> None:
+    heartbeat = Heartbeat(WorkerConfig(busy_heartbeat_us=5 * SECOND), Random(1))
+    heartbeat.opened(0)
+    assert heartbeat.next(29 * SECOND).step is HeartbeatStep.LISTEN
+
+    heartbeat.is_busy = lambda: True
+    assert heartbeat.next(4 * SECOND).step is HeartbeatStep.LISTEN
+    assert heartbeat.next(5 * SECOND).step is HeartbeatStep.RENEW
+
+
+def test_poll_that_finds_the_lease_expired_does_not_end_the_outage_grace() -> None:
+    heartbeat = Heartbeat(WorkerConfig(outage_grace_us=600 * SECOND), Random(1))
+    heartbeat.opened(0)
+    heartbeat.handle_reply(SessionStatus(False, 0), HeartbeatStep.LISTEN, SECOND, 100 * SECOND, [KEY])
+    assert heartbeat.next(100 * SECOND).step is HeartbeatStep.RENEW
+
+    assert heartbeat.handle_reply(live(KEY), HeartbeatStep.RENEW, 100 * SECOND, 100 * SECOND, [KEY]).lost == []
+    assert heartbeat.deadline == 181 * SECOND
 
 
 def test_lease_is_no_longer_renewed_after_the_heartbeat_is_stopped() -> None:

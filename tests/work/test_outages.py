@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import apsw
@@ -12,6 +12,7 @@ from relet.clock import SECOND
 from relet.errors import StoreError
 from relet.job.state import State
 from relet.maintain.downtime import REFUSED
+from relet.store.open import open_store
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import PostgresServer
 from tests.support.proxy import BACKEND, PostgresProxy
@@ -233,3 +234,40 @@ def _assert_outage_recorded(sandbox: Sandbox, began: float) -> None:
     until(is_only_outage)
     time.sleep(2)  # Give the other worker time to report the outage too.
     until(is_only_outage)  # A second outage shows for a moment while both workers are opening new sessions.
+
+
+@pytest.mark.slow
+def test_job_goes_on_through_a_silent_outage_with_a_grace(proxied: tuple[Sandbox, PostgresProxy]) -> None:
+    sandbox, proxy = proxied
+    worker = sandbox.worker(lease="2s", outage_grace="10m")
+    job = tasks.wait_for_signal.enqueue(sandbox.ledger)
+    until(sandbox.lines)
+    proxy.blackhole()
+    until(lambda: sandbox.emitted("lease.overdue"))
+    assert (worker.status().holds_lease, worker.status().active_jobs) == (False, 1)
+
+    proxy.restore()
+    until(lambda: worker.status().holds_lease)
+    sandbox.let_jobs_finish()
+    assert (sandbox.ended(job).state, sandbox.lines()) == (State.SUCCEEDED, ["started"])
+    assert sandbox.ended(tasks.add.enqueue(1, 2)).state is State.SUCCEEDED
+    assert not sandbox.emitted("session.lost")
+
+
+@pytest.mark.slow
+def test_worker_with_a_grace_stops_a_job_that_was_taken_during_its_outage(
+    proxied: tuple[Sandbox, PostgresProxy], migrated_pg_url: str
+) -> None:
+    sandbox, proxy = proxied
+    sandbox.worker(lease="2s", outage_grace="10m")
+    job = tasks.nap.enqueue(sandbox.ledger, 600, 0)
+    until(sandbox.lines)
+    proxy.refuse()
+    with closing(open_store(migrated_pg_url)) as store:
+        until(store.reclaim_expired)
+    assert not sandbox.emitted("lease.lost")
+
+    proxy.restore()
+    until(lambda: _state(sandbox, job) is State.SUCCEEDED)
+    assert sandbox.emitted("lease.lost")
+    assert [line.split()[:2] for line in sandbox.lines()] == [["started", "1"], ["started", "2"], ["ended", "2"]]

@@ -548,7 +548,7 @@ def test_worker_ignores_the_expiry_of_a_lease_that_it_has_already_replaced(sandb
     until(lambda: len(sandbox.emitted("session.opened")) == 2)
     job = tasks.wait_async.enqueue(sandbox.ledger)
     until(lambda: sandbox.lines() == ["started"])
-    worker._watchdog.fence(first.id, "it could not be renewed in time")
+    worker._lease_expiry.fence(first.id, "it could not be renewed in time")
     assert sandbox.emitted("session.lost") == [{"cause": "its session was ended and its jobs were requeued"}]
     assert tasks.add.enqueue(1, 2).result("45s") == 3
     assert sandbox.row(job).epoch == 1

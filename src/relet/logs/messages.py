@@ -31,6 +31,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "session.ended": (logging.INFO, "the session ended: {cause}"),
     "lease.renewed": (logging.DEBUG, "lease renewed"),
     "lease.late": (logging.WARNING, "the lease could not be renewed: {error}"),
+    "lease.overdue": (
+        logging.WARNING,
+        "the lease could not be renewed in time; this worker starts no job until it is, and other workers may take its jobs",
+    ),
     "lease.lost": (
         logging.ERROR,
         "{task} is being stopped because this worker may no longer hold the job; its result will not be saved",

@@ -39,6 +39,8 @@ class SweepResult(NamedTuple):
 
     has_more_work: bool
     failed: bool
+    is_sparing_jobs: bool
+    """Whether jobs with an expired lease will be requeued soon, unless their worker comes back."""
 
 
 class MaintenanceRunner:
@@ -175,7 +177,9 @@ class MaintenanceRunner:
         names = [name for name in self._tasks if name in self._runs_when or name in (Reclaim.name, ReclaimLocal.name)]
         delays = {name: self.run_once(self._tasks[name]) for name in names}
         has_more_work = any(_has_more_work(name, delay_us) for name, delay_us in delays.items())
-        return SweepResult(has_more_work, failed=not self._retry_us.keys().isdisjoint(names))
+        failed = not self._retry_us.keys().isdisjoint(names)
+        reclaim = self._tasks.get(Reclaim.name)
+        return SweepResult(has_more_work, failed, isinstance(reclaim, Reclaim) and reclaim.is_sparing_jobs)
 
     def _schedule(self, task: MaintenanceTask, delay_us: int | None) -> None:
         """Schedule a maintenance task's next run, unless it is already scheduled to run sooner.

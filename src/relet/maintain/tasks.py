@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -76,36 +76,47 @@ class NotifyWork(Protocol):
         ...
 
 
+class StoreContact(NamedTuple):
+    """The period in which a worker has renewed its lease without a gap."""
+
+    duration_us: int
+    follows_outage: bool
+    """True if the worker could not reach the store before, and False if the period began with the worker's start."""
+
+
 class Reclaim(msgspec.Struct):
     """Requeue the jobs of workers whose lease has expired, and mark those workers as ended.
 
-    During a database outage, the leases of healthy workers expire too, and their jobs should not be taken away. So if
-    this worker has been unable to renew its own lease, it assumes an outage and requeues nothing yet. It first renews
-    its lease, and then waits one heartbeat interval, so that the other workers can renew theirs.
+    During a database outage, the leases of healthy workers expire too, and their jobs should not be taken away. So a
+    worker that could not renew its own lease requeues nothing until the others have had time to renew theirs.
+
+    A new worker cannot know whether an outage has just ended. It waits in the same way, but only if an expired lease
+    belongs to a worker whose jobs may still be running.
     """
 
     name = "reclaim"
 
     lease_us: int
     heartbeat_us: int
-    is_lease_fresh: Callable[[], bool]
+    contact: Callable[[], StoreContact | None]
     renew: Callable[[], None]
     notify_work: NotifyWork
     emit: Emitter
-    _grace_pending: bool = False
+    is_sparing_jobs: bool = False
+    """Whether the last run left jobs with an expired lease alone, because they may still be running."""
 
     @property
     def every_us(self) -> int:
         return max(100 * MS, min(5 * SECOND, self.lease_us // 4))
 
     def run(self, store: Store) -> int | None:
-        if not self.is_lease_fresh():
+        if (contact := self.contact()) is None:
             self.renew()
-            self._grace_pending = True
             return min(self.heartbeat_us, self.every_us)
-        if self._grace_pending:
-            self._grace_pending = False
-            return self.heartbeat_us
+        left_us = max(self.heartbeat_us, self.lease_us // 3) - contact.duration_us
+        self.is_sparing_jobs = left_us > 0 and store.has_jobs_in_outage_grace()
+        if self.is_sparing_jobs or (left_us > 0 and contact.follows_outage):
+            return min(left_us, self.every_us)
         report_reclaimed(store.reclaim_expired(), "its lease has lapsed", self.notify_work, self.emit)
         return None
 

@@ -27,6 +27,9 @@ from relet.settings.table import BY_NAME, TABLE
 
 __all__ = ["Row", "Settings", "table"]
 
+BUSY_HEARTBEAT_US = 5 * SECOND
+"""The default heartbeat interval while jobs run. An outage then begins with nearly all of the lease left."""
+
 
 class Settings(msgspec.Struct, frozen=True):
     """The values of all settings. `table()` returns a description of each."""
@@ -168,6 +171,11 @@ class Settings(msgspec.Struct, frozen=True):
     def max_silence_us(self) -> int:
         """How long a run may go on while its worker cannot reach the store."""
         return self.lease_us + self.outage_grace_us
+
+    @property
+    def busy_heartbeat_us(self) -> int:
+        """How often a worker renews its lease while it runs jobs."""
+        return self.heartbeat_us if "heartbeat" in self.given else min(self.heartbeat_us, BUSY_HEARTBEAT_US)
 
     @property
     def health_rules(self) -> Rules:

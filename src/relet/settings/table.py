@@ -166,7 +166,7 @@ TABLE: tuple[Setting, ...] = (
         "How often a worker renews its lease: at most a third of the lease, or half of a lease of 2 minutes or more.",
         at_least(SECOND // 20, "is shorter than 50ms: the store would be busy mostly with lease renewals"),
         example=30 * SECOND,
-        default_description="a third of the lease",
+        default_description="a third of the lease, and at most 5s while jobs run",
     ),
     Setting(
         "outage_grace",
@@ -182,7 +182,7 @@ TABLE: tuple[Setting, ...] = (
         0,
         "How long a helper process keeps renewing the lease while native code holds the GIL and blocks the worker.",
         example=15 * MINUTE,
-        default_description="0: the lease expires",
+        default_description="0: the lease expires; 1h in Celery's solo and threads pools",
     ),
     Setting(
         "poll",

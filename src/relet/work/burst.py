@@ -149,6 +149,9 @@ class BurstMonitor:
         if not self._wait_for(lambda: self._ask(parts, lambda consumer: consumer.is_idle)):
             return False
         self._answered_at = self._clock.steady()
+        if result.is_sparing_jobs:
+            self._worker.wait(1)
+            return False
         if result.has_more_work:
             self._worker.wait(BATCH_PAUSE_US / SECOND)
         return not result.has_more_work

@@ -6,9 +6,12 @@ the result. All times are microseconds of one monotonic clock.
 A worker trusts its lease until shortly before the last renewal that the store *accepted* expires. It measures that from
 the time when it *sent* the renewal, because the store cannot have recorded an earlier time.
 
-At that deadline the worker gives up the lease, whatever the store replies later. It stops claiming and starting jobs,
-and cancels its running jobs. This is called "fencing". The worker then registers under a new session id, with a new
-lease, and claims jobs again.
+At that deadline the worker stops claiming and starting jobs. By default it also gives up the lease, whatever the store
+replies later, and cancels its running jobs. This is called "fencing". The worker then registers under a new session id,
+with a new lease, and claims jobs again.
+
+The worker puts off fencing during its outage grace, and while it runs a job that no other worker may repeat. It keeps
+trying to renew the expired lease. The store accepts that unless another worker has taken the jobs.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from relet.job.job import ClaimKey
+from relet.maintain.tasks import StoreContact
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Rng
 from relet.store.port.values import RunControl, SessionStatus
 from relet.work.claiming.config import WorkerConfig
@@ -76,7 +80,11 @@ class Heartbeat:
     def __init__(self, config: WorkerConfig, rng: Rng) -> None:
         self.lease_us = config.lease_us
         self.live = False
-        """True while this worker may trust its lease."""
+        """True from when the worker has registered until it gives its lease up."""
+        self.is_busy: Callable[[], bool] = lambda: False
+        """Returns whether jobs are running, in which case the lease may be renewed more often."""
+        self.has_unrepeatable_runs: Callable[[], bool] = lambda: False
+        """Returns whether a job is running that no other worker may repeat, so that stopping it protects nothing."""
         self.helper_renewed_at: Callable[[], int] = lambda: FAR_PAST
         """A callback that returns when a helper process last renewed this worker's lease.
 
@@ -97,6 +105,10 @@ class Heartbeat:
         self._lost = False
         self._ended = False
         self._renew_at = 0
+        self.busy_renew_at = 0
+        """When the next renewal is due if jobs are running."""
+        self._contact_since = FAR_PAST
+        self._has_seen_outage = False
         self._listen_at = 0
         self._open_at = 0
         self._retry_us = FIRST_RETRY_US
@@ -111,6 +123,15 @@ class Heartbeat:
         """The time until which the worker may trust its lease, unless it is renewed."""
         return self.renewed_at + self.lease_us - self._config.margin_us
 
+    @property
+    def grace_deadline(self) -> int:
+        """The time until which running jobs may go on, unless the lease is renewed."""
+        return self.deadline + self._config.outage_grace_us
+
+    def must_give_up(self, now: int) -> bool:
+        """Return whether the worker has no reason left to wait for a renewal of its lease."""
+        return now >= self.grace_deadline and not self.has_unrepeatable_runs()
+
     def age_seconds(self, now: int) -> float | None:
         """Return the seconds since the lease was last renewed, or None if the worker has no lease."""
         return (now - self.renewed_at) / SECOND if self.live else None
@@ -119,7 +140,7 @@ class Heartbeat:
         """Return what the heartbeat thread should do now, such as renew the worker's lease or sleep."""
         if self._ended:
             return HeartbeatPlan(HeartbeatStep.SLEEP, now + self._config.heartbeat_us)
-        if self.live and (self._lost or now >= self.deadline):
+        if self.live and (self._lost or self.must_give_up(now)):
             return HeartbeatPlan(HeartbeatStep.FENCE)
         if not self.live:
             return (
@@ -127,12 +148,15 @@ class Heartbeat:
                 if now >= self._open_at
                 else HeartbeatPlan(HeartbeatStep.SLEEP, self._open_at)
             )
-        if now >= self._renew_at:
+        renew_at = self.busy_renew_at if self.is_busy() else self._renew_at
+        if now >= renew_at:
             return HeartbeatPlan(HeartbeatStep.RENEW)
+        if now >= self.deadline:  # A poll cannot tell an expired lease from a lost one.
+            return HeartbeatPlan(HeartbeatStep.SLEEP, renew_at)
         listen_at = max(self._listen_at, self.skip_polls_until())
         if now >= listen_at:
             return HeartbeatPlan(HeartbeatStep.LISTEN)
-        return HeartbeatPlan(HeartbeatStep.SLEEP, min(self._renew_at, listen_at, self.deadline))
+        return HeartbeatPlan(HeartbeatStep.SLEEP, min(renew_at, listen_at, self.deadline))
 
     def opened(self, sent_at: int) -> None:
         """Note that the worker has registered in the database, and so holds a new lease.
@@ -154,18 +178,28 @@ class Heartbeat:
         """
         self._listen_at = now + LISTEN_US
         self._retry_us = FIRST_RETRY_US
-        if not answer.live or now >= self.deadline:
-            # A reply after the lease deadline does not count, because the worker has already given up its jobs.
-            self._lost = True
-            self.loss_reason = NOT_RENEWED if answer.live else SESSION_ENDED
+        is_too_late = self.must_give_up(now)  # The watchdog may already have stopped the jobs.
+        if not is_too_late and step is HeartbeatStep.LISTEN and now >= self.deadline:
+            return HeartbeatResult(False, [], (), "")  # The next renewal decides.
+        if is_too_late or not answer.live:
+            self.lose(NOT_RENEWED if answer.live else SESSION_ENDED)
             return HeartbeatResult(False, list(running), (), "")
         if step is HeartbeatStep.RENEW:
             self._accepted(sent_at)
         return HeartbeatResult(True, lost_claims(running, answer.held), answer.controls, answer.verb)
 
+    def lose(self, reason: str) -> None:
+        """Give the lease up at the next step."""
+        self._lost = True
+        self.loss_reason = reason
+
     def _accepted(self, sent_at: int) -> None:
+        if not self._is_recent(sent_at):
+            self._contact_since = sent_at
+            self._has_seen_outage |= self.accepted_at != FAR_PAST
         self.accepted_at = sent_at
         self._renew_at = sent_at + self._config.heartbeat_us
+        self.busy_renew_at = sent_at + (self._config.busy_heartbeat_us or self._config.heartbeat_us)
         self._listen_at = sent_at + LISTEN_US
         self._retry_us = FIRST_RETRY_US
 
@@ -179,14 +213,15 @@ class Heartbeat:
         match step:
             case HeartbeatStep.OPEN:
                 self._open_at = now + wait
+                self._has_seen_outage = True
             case HeartbeatStep.RENEW:
-                self._renew_at = now + wait
+                self._renew_at = self.busy_renew_at = now + wait
             case _:
                 self._listen_at = now + max(wait, LISTEN_US)
 
     def renew_now(self) -> None:
         """Make the next lease renewal due immediately. Only a renewal can prove that the lease is still valid."""
-        self._renew_at = FAR_PAST
+        self._renew_at = self.busy_renew_at = FAR_PAST
 
     def fenced(self, now: int) -> None:
         """Record that the worker has stopped all its jobs after losing its lease. It may now request a new one."""
@@ -198,13 +233,15 @@ class Heartbeat:
         self._ended = True
         self.live = False
 
-    def is_fresh(self, now: int) -> bool:
-        """Return whether this worker renewed its own lease recently, within half the lease's duration.
+    def contact(self, now: int) -> StoreContact | None:
+        """Return for how long this worker has been renewing its lease without a gap, or None if it is in one now."""
+        if not (self.live and self._is_recent(now)):
+            return None
+        return StoreContact(now - self._contact_since, self._has_seen_outage)
 
-        Only then may it recover the jobs of workers whose leases have expired. While the store is down, all leases
-        expire. Without this check, the first worker to reconnect would take away the jobs of all the others.
-        """
-        return self.live and now - self.accepted_at <= self.lease_us // 2
+    def _is_recent(self, now: int) -> bool:
+        """Return whether the last renewal is so recent that no worker's lease can have expired in an outage since."""
+        return now - self.accepted_at <= max(self.lease_us // 2, self._config.heartbeat_us + self._config.margin_us)
 
 
 def lost_claims(running: Iterable[ClaimKey], held: Iterable[ClaimKey]) -> list[ClaimKey]:

@@ -24,7 +24,7 @@ from relet.store.port.store import Store
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.work.claiming.actions import Failure
 from relet.work.connection import WorkerConnection
-from relet.work.heartbeat import Heartbeat, HeartbeatResult, HeartbeatStep
+from relet.work.heartbeat import NOT_RENEWED, Heartbeat, HeartbeatResult, HeartbeatStep
 from relet.work.runs.runner import Runner
 from relet.work.system.host import StallDetector
 from relet.work.system.lease_process import LeaseProcess
@@ -104,6 +104,8 @@ class HeartbeatThread:
         self._ids = ids
         self._emit = emit
         self._stall_detector = StallDetector(clock, heartbeat.lease_us // 2)
+        self._gil_was_held = False
+        """Whether a job has blocked this thread since the last renewal of the lease."""
         self._lost_session = b""
         """The session id that this worker had when it last lost its lease.
 
@@ -120,6 +122,8 @@ class HeartbeatThread:
         self._shutdown_mode = ""
         """The shutdown mode ("drain" or "stop") that this worker has entered and still has to publish in the store."""
         self._thread = Thread(target=self._serve, name="relet-heartbeat", daemon=True)
+        heartbeat.is_busy = lambda: bool(runner.runs)
+        runner.on_started = self._on_runs_started
 
     def use_lease_process(self, holder: LeaseProcess) -> None:
         """Let a helper process renew the lease whenever this thread cannot run."""
@@ -134,6 +138,10 @@ class HeartbeatThread:
         """Renew the lease immediately, to find out whether it is still valid. Safe to call from any thread."""
         self._check_requested = True
         self._wake.set()
+
+    def _on_runs_started(self) -> None:
+        if self._clock.steady() >= self.heartbeat.busy_renew_at:  # The worker was idle, so its lease is partly used up.
+            self._wake.set()
 
     def announce_shutdown(self, command: str) -> None:
         """Publish that the worker has begun to drain or stop, so that operators see it immediately."""
@@ -186,7 +194,12 @@ class HeartbeatThread:
         if self._shutdown_mode and self.session_id is not None:
             command, self._shutdown_mode = self._shutdown_mode, ""
             self._call(HeartbeatStep.LISTEN, lambda: self._publish_shutdown(command))
+        if self.session_id is not None and self._runner.session != self.session_id:
+            self.heartbeat.lose(
+                NOT_RENEWED
+            )  # The watchdog has given the lease up, even if a renewal arrived just then.
         now = self._stall_detector.beat()
+        self._gil_was_held |= self._stall_detector.gil_was_held
         step, until = self.heartbeat.next(now)
         match step:
             case HeartbeatStep.SLEEP:
@@ -252,6 +265,7 @@ class HeartbeatThread:
             raise
         self.session_id = session_id
         self._lost_session = b""
+        self._gil_was_held = False
         self.heartbeat.opened(sent_at)
         self._notify_lease_process()
         self._may_borrow = not store.has_single_writer
@@ -285,6 +299,7 @@ class HeartbeatThread:
 
     def _dispatch(self, result: HeartbeatResult, step: HeartbeatStep) -> None:
         if step is HeartbeatStep.RENEW:
+            self._gil_was_held = False
             self._notify_lease_process()
             self.hooks.on_renewed()
             self._emit("lease.renewed")
@@ -303,7 +318,7 @@ class HeartbeatThread:
             self.hooks.on_lease_lost(session_id, self.heartbeat.loss_reason)
             # Remember the lost session, so that the worker can later tell the store that its jobs were not to blame.
             # Skip that if a job blocked the renewal by holding the GIL, so that the jobs rerun in child processes.
-            if not self._stall_detector.gil_was_held:
+            if not self._gil_was_held:
                 self._lost_session = session_id
         self.heartbeat.fenced(self._clock.steady())
         if session_id is not None:

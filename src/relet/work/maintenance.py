@@ -251,7 +251,7 @@ def _reclaim_task(parts: WorkerParts) -> Reclaim:
     return Reclaim(
         settings.lease_us,
         settings.heartbeat_us,
-        lambda: heartbeat_thread.heartbeat.is_fresh(clock.steady()),
+        lambda: heartbeat_thread.heartbeat.contact(clock.steady()),
         heartbeat_thread.check_session,
         parts.notify_work,
         parts.emit,

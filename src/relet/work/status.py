@@ -64,7 +64,7 @@ def ailments(
     limit_us = min(max(heartbeat.lease_us, MIN_STALL_US), MAX_STALL_US)
     checks: Mapping[str, bool] = {
         "store": consumer_thread.unanswered_us(now) > limit_us,
-        "lease": not heartbeat.live and now - max(started_at, heartbeat.deadline) > limit_us,
+        "lease": now - max(started_at, heartbeat.deadline) > limit_us,
         "loop": loop.blocked_us(now) > limit_us,
         "thread": not (consumer_thread.alive and heartbeat_thread.alive),
     }

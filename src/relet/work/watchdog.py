@@ -14,7 +14,7 @@ from relet.runtime.clock import MS, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.thread_pool import ThreadPool
-from relet.work.heartbeat import NOT_RENEWED, Heartbeat
+from relet.work.lease_expiry import LeaseExpiry
 from relet.work.runs.runner import Runner
 from relet.work.system.wakeup import Wake
 
@@ -27,19 +27,14 @@ class Watchdog:
     """A thread that enforces the worker's deadlines. It never calls the store, so that a slow store cannot delay it."""
 
     def __init__(
-        self, runner: Runner, heartbeat: Heartbeat, loop: LoopExecutor, threads: ThreadPool, clock: Clock, emit: Emitter
+        self, runner: Runner, lease: LeaseExpiry, loop: LoopExecutor, threads: ThreadPool, clock: Clock, emit: Emitter
     ) -> None:
-        self.fence: Callable[[bytes, str], None] = ignore
-        """Called to stop all running jobs when the worker's lease was not renewed in time.
-
-        The heartbeat thread normally does that, but it may be stuck in a call to the store.
-        """
         self.beat: Callable[[], None] = ignore
         """A heartbeat callback that the watchdog calls on each iteration of its loop, to show that the process is
         running.
         """
         self._runner = runner
-        self._heartbeat = heartbeat
+        self._lease = lease
         self._loop = loop
         self._threads = threads
         self._clock = clock
@@ -83,21 +78,8 @@ class Watchdog:
         # Another thread may lower `_until` during the checks, and that earlier time must not be overwritten.
         self._until = now + MAX_SLEEP_US
         self._loop.ping(now)
-        times = [self._until, self._check_lease(now), self._check_threads(now), self._runner.sweep(now)]
+        times = [self._until, self._lease.check(now), self._check_threads(now), self._runner.sweep(now)]
         return min(time for time in [*times, self._until] if time is not None)
-
-    def _check_lease(self, now: int) -> int | None:
-        # The worker may replace an expired lease at any moment, so read the lease's id before its deadline.
-        # Otherwise this code could pair the old deadline with the new id, and stop jobs whose lease is valid.
-        session_id = self._runner.session
-        heartbeat = self._heartbeat
-        if not heartbeat.live:
-            return None
-        if now < heartbeat.deadline:
-            return heartbeat.deadline
-        if session_id is not None:
-            self.fence(session_id, NOT_RENEWED)
-        return None
 
     def _check_threads(self, now: int) -> int | None:
         if not self._threads.waiting:

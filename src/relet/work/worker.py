@@ -49,6 +49,7 @@ from relet.work.executors.process_pool import ProcessPool
 from relet.work.executors.thread_pool import ThreadPool
 from relet.work.heartbeat import Heartbeat
 from relet.work.heartbeat_thread import HeartbeatThread
+from relet.work.lease_expiry import LeaseExpiry
 from relet.work.maintenance import MaintenanceTaskFactory, WorkerParts, downtime_tracker, maintenance_tasks
 from relet.work.registry import Registry, local_tasks
 from relet.work.relay_thread import RelayApp, relay_threads
@@ -248,7 +249,8 @@ class Worker(WorkerContextManager):
         )
         if settings.hold_lease_us:
             self._heartbeat_thread.use_lease_process(LeaseProcess(lease_process_config(settings)))
-        self._watchdog = Watchdog(runner, heartbeat, self._loop, self._threads, clock, emit)
+        self._lease_expiry = LeaseExpiry(runner, heartbeat)
+        self._watchdog = Watchdog(runner, self._lease_expiry, self._loop, self._threads, clock, emit)
         parts = self._parts_for_maintenance()
         self._watchdog.beat = parts.downtime.beat
         self._maintenance = MaintenanceRunner(
@@ -291,7 +293,8 @@ class Worker(WorkerContextManager):
         hooks.before_open = self._prepare_session
         hooks.on_opened = self._on_session_opened
         hooks.on_renewed = self._on_lease_renewed
-        hooks.on_lease_lost = self._watchdog.fence = self._fence
+        hooks.on_lease_lost = self._lease_expiry.fence = self._fence
+        self._lease_expiry.on_overdue = self._on_lease_overdue
         hooks.on_claims_listed = lambda session_id, held: consumer_thread.post(
             lambda consumer, now: consumer.handle_claim_list(held, now) if consumer.session_id == session_id else None
         )
@@ -477,6 +480,13 @@ class Worker(WorkerContextManager):
         self._process_pool.lease(self._heartbeat_thread.heartbeat.deadline - self._clock.steady())
         self._effect_connections.close_unused()
 
+    def _on_lease_overdue(self) -> None:
+        heartbeat = self._heartbeat_thread.heartbeat
+        self._consumer_thread.post(
+            lambda consumer, now: consumer.doubt_session() if now >= heartbeat.deadline else None
+        )
+        self._emit("lease.overdue")
+
     def _fence(self, session_id: bytes, reason: str) -> None:
         """Stop claiming and running jobs, because the worker has lost the lease that `session_id` identifies.
 
@@ -550,6 +560,7 @@ class Worker(WorkerContextManager):
             return WorkerStatus(settings.worker, False, 0, settings.slots, settings.lease_us / SECOND, (), *NOT_STARTED)
         runs = tuple(self._runner.runs)
         consumer = self._consumer_thread.consumer
+        heartbeat = self._heartbeat_thread.heartbeat
         now = self._clock.steady()
         problems = (
             ailments(self._started_at, now, self._consumer_thread, self._heartbeat_thread, self._loop)
@@ -565,7 +576,7 @@ class Worker(WorkerContextManager):
             tuple(UUID(bytes=job_id) for job_id, _ in runs),
             self._drain_deadline is not None,
             # The code that runs jobs may notice a lost lease before the heartbeat thread does, so ask both.
-            self._heartbeat_thread.heartbeat.live and self._runner.session is not None,
+            heartbeat.live and now < heartbeat.deadline and self._runner.session is not None,
             not problems,
             problems,
             consumer.done,
@@ -575,7 +586,7 @@ class Worker(WorkerContextManager):
             self._command,
             consumer.standby,
             self._consumer_thread.lag_us / SECOND,
-            self._heartbeat_thread.heartbeat.age_seconds(now),
+            heartbeat.age_seconds(now),
         )
 
     @property

@@ -397,3 +397,19 @@ def test_results_from_a_worker_are_rejected_after_its_jobs_were_requeued(store: 
 
     assert answers == (SettleAnswer.FENCED,) * 4
     assert store.insights.counts()[State.READY] == 4
+
+
+def test_only_overdue_worker_that_outlasts_its_lease_and_holds_jobs_is_in_its_outage_grace(store: Store, bed: Bed):
+    put(store, *news(2))
+    Worker(store).take()
+    Worker(store, outlasts_lease=True)
+    bed.advance(LEASE_US)
+    holder = Worker(store, outlasts_lease=True)
+    holder.take()
+    assert not store.has_jobs_in_outage_grace()
+
+    bed.advance(LEASE_US)
+    assert store.has_jobs_in_outage_grace()
+
+    assert holder.renew().live
+    assert not store.has_jobs_in_outage_grace()

@@ -60,3 +60,10 @@ def test_always_running_task_stops_repeating_when_it_returns_snooze_reject_or_ca
 
 def test_cancelled_iteration_of_an_always_running_task_does_not_count_as_a_success(is_async: bool):
     assert run_routine(lambda runner: runner.cancel(claim(1).job_id, "no", SECOND), is_async) == (Ended.CANCEL, 0)
+
+
+def test_no_call_begins_past_the_lease(is_async: bool):
+    def outlast_lease(runner: Runner) -> None:
+        runner.lease_deadline = lambda: 0
+
+    assert run_routine(outlast_lease, is_async) == (Ended.RELEASE, 1)

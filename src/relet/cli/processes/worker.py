@@ -299,9 +299,9 @@ def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) ->
     out.info(f"  app     {app_label}: {tasks}")
     out.info(f"  store   {settings.whole_url} ({settings.source('url')})")
     out.info(f"  queues  {queues}; {plural(settings.slots, 'slot')}")
-    heartbeat = format_us(settings.heartbeat_us)
+    heartbeat = format_us(settings.busy_heartbeat_us)
     out.info(
-        f"  lease   {format_us(settings.lease_us)}, renewed every {heartbeat}; "
+        f"  lease   {format_us(settings.lease_us)}, renewed every {heartbeat} while jobs run; "
         f"on a signal jobs get {format_us(settings.grace_us)}"
     )
     if endless:

@@ -46,6 +46,8 @@ from relet.settings.setting import Given
 
 SHUTDOWN_GRACE = "7d"
 """Celery's warm shutdown waits for running tasks without a limit."""
+HOLD_LEASE = "1h"
+"""How long a task may hold the GIL in the worker's own process. A broker would not take that task away."""
 
 
 @dataclass(eq=False)
@@ -121,13 +123,16 @@ class CeleryAdapter(Adapter):
         conf = self._celery.conf
         return self._with_defaults(
             settings,
+            shares_gil=self.bridge.pool in ("solo", "thread"),
             slots=1 if self.bridge.pool == "solo" else conf.worker_concurrency or os.cpu_count(),
             jobs_per_child=conf.worker_max_tasks_per_child,
             fork_children=self._uses_processes,
         )
 
-    def _with_defaults(self, settings: Settings, **defaults: object) -> Settings:
+    def _with_defaults(self, settings: Settings, *, shares_gil: bool, **defaults: object) -> Settings:
         defaults |= {"grace": SHUTDOWN_GRACE, "routine_grace": SHUTDOWN_GRACE}
+        if shares_gil and HAS_POSIX_PROCESSES:
+            defaults["hold_lease"] = HOLD_LEASE
         given = {name: Given(value, "Celery's settings") for name, value in defaults.items() if value}
         return replace(settings, given={**given, **settings.given}).override({})
 

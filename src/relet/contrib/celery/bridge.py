@@ -33,6 +33,7 @@ T = TypeVar("T")
 KEEP_US = 30 * DAY
 """How long to keep what an unfinished task may need, such as the results of its chord."""
 MAX_MESSAGE_BYTES = 64 * 1024 * 1024
+OUTAGES = (StoreUnavailable, Contended, OutcomeUnknown)
 OUTAGE_WAIT_US = ContextVar("relet_celery_outage_wait", default=0)
 """How long to wait for the store on behalf of a job that another thread or process holds."""
 
@@ -202,7 +203,7 @@ def _despite_outage(call: Callable[[], T]) -> T:
     while True:
         try:
             return call()
-        except (StoreUnavailable, Contended, OutcomeUnknown):
+        except OUTAGES:
             run = RUNNING.get(None)
             is_in_job = run is not None and not run.context.cancelled and run.transaction is None
             if not is_in_job and waited_us >= OUTAGE_WAIT_US.get():

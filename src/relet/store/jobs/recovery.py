@@ -61,6 +61,7 @@ class SessionMethods(StoreMethods):
                 "routines": routines,
                 "fingerprints": json.dumps(info.fingerprints),
                 "timeouts": json.dumps(info.timeouts),
+                "outlasts_lease": int(info.outlasts_lease),
             }
             former = info.former or _NO_SESSION
             tx.run("session_open", **asdict(info) | lists | code, lease_us=lease_us, session_id=former)
@@ -110,6 +111,11 @@ class SessionMethods(StoreMethods):
             for session_id in self._lapsed_sessions()
             if (reclaimed := self._reclaim_lapsed(session_id, cause)) is not None
         ]
+
+    @retry_transient
+    def has_jobs_in_outage_grace(self) -> bool:
+        with self._db.single_read() as tx:
+            return bool(tx.all("reclaim_in_outage_grace"))
 
     @retry_transient
     def _lapsed_sessions(self) -> list[bytes]:

@@ -384,6 +384,10 @@ class Store(
         """Deregister every worker whose lease has expired, and take back its jobs. Uses one transaction per worker."""
         ...
 
+    def has_jobs_in_outage_grace(self) -> bool:
+        """Return whether a worker with `SessionInfo.outlasts_lease` holds jobs, and has not renewed its lease in time."""
+        ...
+
     def reclaim(self, session_id: bytes, cause: str) -> Reclaimed | None:
         """Deregister a worker that the caller knows to be dead, and take back its jobs, even if its lease is still
         valid.

@@ -61,6 +61,8 @@ class SessionInfo(msgspec.Struct, frozen=True):
     """The fingerprint of each task whose parameters contain classes. See `Options.fingerprint`."""
     timeouts: dict[str, int] = {}
     """The timeout of each task that has one, in microseconds. Alerts use it to tell a long job from a hung one."""
+    outlasts_lease: bool = False
+    """Whether the worker's jobs may go on past its lease while it cannot reach the store."""
 
 
 class Lane(NamedTuple):

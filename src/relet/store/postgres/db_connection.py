@@ -47,7 +47,9 @@ _TYPES = {
     ),
     **dict.fromkeys(("suspicion", "too_many", "n", "at", "limit", "cap", "resolved", "no_run_at"), "int8"),
     **dict.fromkeys(("edges", "told", "hold", "place", "done", "succeeded", "cancelled", "total", "dead"), "int8"),
-    **dict.fromkeys(("pid", "slots", "tier", "seat_rank", "busy", "done", "failed", "asleep"), "int8"),
+    **dict.fromkeys(
+        ("pid", "slots", "tier", "seat_rank", "busy", "done", "failed", "asleep", "outlasts_lease"), "int8"
+    ),
     **dict.fromkeys(("units", "whole", "part", "untold", "step", "first_step", "last_step", "most"), "int8"),
     **dict.fromkeys(("concurrency", "per_worker", "active", "max_failures", "missed", "weight"), "int8"),
     **dict.fromkeys(("failures", "proved", "trips", "status", "revision"), "int8"),

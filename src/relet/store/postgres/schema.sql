@@ -270,7 +270,8 @@ create table relet.session (
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
     loaded_at bigint,                   -- The start of the process's first session.
     timeouts text,                      -- A JSON object by task name. Null for older workers.
-    task_hashes bigint[]                -- The hashes of `tasks`. Null once the session has ended.
+    task_hashes bigint[],               -- The hashes of `tasks`. Null once the session has ended.
+    outlasts_lease integer not null default 0 -- 1 if its jobs may go on past its lease in an outage.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;

@@ -224,7 +224,8 @@ create table relet_session (
     routines text,                      -- A JSON array of the routines that its code declares, if known.
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
     loaded_at integer,                  -- The start of the process's first session.
-    timeouts text                       -- A JSON object by task name. Null for older workers.
+    timeouts text,                      -- A JSON object by task name. Null for older workers.
+    outlasts_lease integer not null default 0 -- 1 if its jobs may go on past its lease in an outage.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one

@@ -67,6 +67,9 @@ class WorkerConfig(msgspec.Struct, frozen=True):
     is_burst: bool = False
     queues_counting_calls: frozenset[str] = frozenset()
     """The queues whose limits count a chunk as one call, instead of counting its items."""
+    busy_heartbeat_us: int | None = None
+    """The heartbeat interval while jobs run, or None if it is `heartbeat_us` then too."""
+    outage_grace_us: int = 0
 
     @property
     def max_claims_per_turn(self) -> int:
@@ -148,6 +151,8 @@ def worker_config(
         {name: task._spec.chunk for name, task in tasks.items() if task._spec.chunk is not None},
         is_burst,
         frozenset(queues_counting_calls),
+        settings.busy_heartbeat_us,
+        settings.outage_grace_us,
     )
 
 
@@ -202,4 +207,5 @@ def session_info(
         routines=routines,
         fingerprints=fingerprints_of(registry),
         timeouts=timeouts_of(registry),
+        outlasts_lease=bool(settings.outage_grace_us) or any(task._spec.is_adapted for task in registry.values()),
     )

@@ -137,6 +137,10 @@ class Consumer:
         self._ended.clear()
         self._unconfirmed.reset()
 
+    def doubt_session(self) -> None:
+        """Stop claiming jobs until the worker's lease is renewed."""
+        self._session_in_doubt = True
+
     def session_renewed(self) -> None:
         """Record that the worker's lease was renewed. This overrides any earlier reply that reported it as expired."""
         self._session_in_doubt = False

@@ -24,10 +24,10 @@ from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.journal import Journal
 from relet.work.flows.prepare import StepFactory
 from relet.work.flows.waiting import Waiter
+from relet.work.runs.outcomes import LEASE_LOST
 from relet.work.runs.run import Run
 
 OUTAGES = (*UNAVAILABLE_ERRORS, OutcomeUnknown)
-LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
 
 
 def outage_outcome(error: BaseException) -> Outcome:

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from relet.app.tasks.awaitables import with_awaited_result_async
 from relet.errors import Verdict
 from relet.job.outcome import Outcome
+from relet.work.runs.outcomes import LEASE_LOST
 from relet.work.runs.pace import Pace
 from relet.work.runs.run import Run
 
@@ -60,6 +61,8 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
     """Prepare the next iteration of a task that runs in a loop. If the job was asked to stop, return its outcome."""
     if (stop_outcome := run.outcome_if_stopped()) is not None:
         return stop_outcome
+    if run.lease_left_us() <= 0:
+        return LEASE_LOST
     observer.begin_pass(run)
     return run.outcome_if_stopped()
 

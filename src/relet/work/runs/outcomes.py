@@ -13,6 +13,7 @@ from relet.job.retry import Retry
 from relet.job.stored_texts import RESULT_PREFIX, UNSERIALISABLE_PREFIX
 
 REASON_CHARS = 4_000
+LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
 
 
 def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:

@@ -106,6 +106,7 @@ class Runner:
         self.on_late_backlog: Callable[[], None] = ignore
         self.executors: Executors
         self.chunks = ChunkExecutor(self, clock, emit)
+        self.on_started: Callable[[], None] = ignore
         self.on_ended: Callable[[], None] = ignore
         self.on_note: Callable[[], None] = ignore
         self.on_record: Callable[[], None] = ignore
@@ -144,11 +145,15 @@ class Runner:
         with self._session_lock:
             first = self.session == session_id
             self.session = None if first else self.session
+        self.stop_lost(session_id, reason)
+        return first
+
+    def stop_lost(self, session_id: bytes, reason: str, spare: Callable[[Run], bool] = lambda _: False) -> None:
+        """Stop the runs of a lease that is lost or about to expire, except those for which `spare` returns True."""
         stop = RunStop(Ended.RELEASE, f"the worker lost its lease: {reason}", lost=True)
         for run in tuple(self.runs.values()):
-            if run.session_id == session_id:
+            if run.session_id == session_id and not spare(run):
                 self.stop(run, stop, self._cancel_grace_us)
-        return first
 
     # ── starting ──────────────────────────────────────────────────────────────────────────────────────────────────
     def start(self, session_id: bytes, claims: Sequence[Claim]) -> None:
@@ -173,6 +178,7 @@ class Runner:
                 for run in runs:
                     run.stop_gracefully(reason)
             executor.start(runs)
+        self.on_started()
 
     def executor_for(self, known: RegisteredTask, counters: Counters) -> Executor:
         """Choose whether a job runs on the event loop, in a thread or in a child process.

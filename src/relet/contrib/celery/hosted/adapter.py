@@ -52,7 +52,8 @@ class HostedAdapter(CeleryAdapter):
         if self.step is None:
             return super().prepare_worker(settings)
         self._declare()  # Boot steps may have added tasks.
-        return self._with_defaults(settings)
+        pool = self.step.loop.consumer.pool
+        return self._with_defaults(settings, shares_gil=not (pool.uses_semaphore or pool.is_green))
 
     def on_event(self, event: str, /, **fields: object) -> None:
         if self.step is None:

@@ -12,6 +12,7 @@ from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.contrib.celery.tasks import shown_result
 from relet.introspection.celery import states, worker_app
 from relet.job.job import Claim
+from relet.runtime.clock import FAR_FUTURE
 
 
 @dataclass
@@ -55,12 +56,19 @@ def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any
     bridge = worker_app().relet_adapter.bridge
     call = PoolCall(bridge, job)
     run_token = CURRENT_RUN.set(call)
-    wait_token = OUTAGE_WAIT_US.set(bridge.app.settings.lease_us)  # After that time, the job is lost anyway.
+    wait_token = OUTAGE_WAIT_US.set(_outage_wait_us(bridge, job))
     try:
         return Report(trace(*args, **kwargs), call.held, call.result)
     finally:
         OUTAGE_WAIT_US.reset(wait_token)
         CURRENT_RUN.reset(run_token)
+
+
+def _outage_wait_us(bridge: Bridge, job: PoolJob) -> int:
+    """Return for how long the task may wait for the store, which is as long as it may run without the store."""
+    if not bridge.celery.tasks[job.claim.task].acks_late:
+        return FAR_FUTURE
+    return bridge.app.settings.max_silence_us
 
 
 def note_result(task_id: str, retval: object, state: str | None = None, **_details: object) -> None:

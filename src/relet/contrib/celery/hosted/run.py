@@ -11,7 +11,7 @@ from typing import Any, NoReturn, cast
 from msgspec.structs import replace
 
 from relet.context import Context
-from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
+from relet.contrib.celery.bridge import OUTAGE_WAIT_US, OUTAGES, Bridge
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run, stored_success
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop, resolve
@@ -73,6 +73,8 @@ class HostedRun(Run):
             wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
             try:
                 request = prepare()
+            except OUTAGES:  # Celery's loop must go on, so the task goes back to its queue.
+                return None
             except (kombu_errors.KombuError, PayloadError) as error:
                 get_logger("relet.celery").error("the message of %s cannot be read: %s", self._task.name, error)
                 raise
