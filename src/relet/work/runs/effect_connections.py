@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from relet.errors import StoreError
 from relet.job.settlement import Settle, SettleAnswer
-from relet.store.db.db_connection import NoFreeConnection
+from relet.store.db.db_connection import EventLoopDeadlock, NoFreeConnection
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction, Store
 from relet.store.port.values import JobUpdates
@@ -53,6 +53,12 @@ class EffectConnections:
         store.mark_as_spare()
         try:
             return _PooledEffects(store.begin_effects(session_id, mark), store, self._release)
+        except (
+            NoFreeConnection,
+            EventLoopDeadlock,
+        ):  # The store is intact, and opening another would take a connection.
+            self._release(store, healthy=True)
+            raise
         except BaseException:
             _close(store)
             raise
