@@ -230,6 +230,24 @@ def send_to_pool(consumer: Any, task: Any, message: Any) -> None:
     request_class(message, app=app, task=task).execute_using_pool(consumer.pool)
 
 
+def keep_sent_tasks(pool: Any) -> None:
+    """Make a started prefork pool report every task that it has sent to a child.
+
+    When the worker stops, `flush` forgets the tasks whose start the main process has not read yet, although they run.
+    """
+    jobs = getattr(pool._pool, "_cache", None)
+    flush = pool.flush
+    if jobs is None or flush is None:
+        return
+
+    def flush_unsent() -> None:
+        before = dict(jobs)
+        flush()
+        jobs.update({key: job for key, job in before.items() if job._write_to is not None and not job.ready()})
+
+    pool.flush = flush_unsent
+
+
 def can_kill(pool: Any) -> bool:
     """Return whether a pool can stop a running task. Those with threads cannot."""
     inherited = import_module("celery.concurrency.base").BasePool.terminate_job

@@ -429,11 +429,15 @@ class Counters(NamedTuple):
     attempt: int = 0
     """The number of runs in which the function failed or the job's own child process died."""
     crashes: int = 0
-    """The number of times that a process died while this was the only job running in it."""
+    """The number of times that a process died while this was the only job running in it.
+
+    For a Celery task, it counts every death of its child process since the task's last retry.
+    """
     suspicions: int = 0
     """The number of workers that died while they had this job.
 
-    It is reset when the job succeeds, or when an operator retries the job after it has failed permanently.
+    It is reset when the job succeeds, when an operator retries the job after it has failed permanently, or when a Celery
+    task retries itself.
     """
     releases: int = 0
     """The number of times that the job was requeued unfinished, because its worker shut down or lost its lease.

@@ -40,7 +40,11 @@ class Policy(msgspec.Struct, frozen=True):
     max_attempts: int | None = None
     max_crashes: int = MAX_CRASHES
     counts_own_retries: bool = False
-    """Whether the task's own code limits its retries. `RetryLater` is then always granted, and a timeout is final."""
+    """Whether the task's own code limits its retries.
+
+    `RetryLater` is then always granted, and a timeout is final. `attempts` limits only how often in a row the task's
+    child process may die, which is counted in `Counters.crashes`.
+    """
 
     @property
     def attempts(self) -> int:
@@ -165,7 +169,7 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
     """Decide the job's next state after a run, by applying the retry policy to the run's outcome."""
     if outcome.ended is _SUCCESS:
         return success(claim, outcome.result, ran)
-    counters = _update_counters(claim.counters, outcome)
+    counters = _update_counters(claim.counters, outcome, policy)
     to, reason = _next_state(counters, outcome, policy)
     return Settle(
         claim.job_id,
@@ -200,7 +204,7 @@ def _reported_limit(outcome: Outcome, policy: Policy) -> int:
 
 def is_dead(claim: Claim, outcome: Outcome, policy: Policy) -> bool:
     """Return whether a run with this outcome makes the job a dead letter under the given retry policy."""
-    return _next_state(_update_counters(claim.counters, outcome), outcome, policy)[0] is State.DEAD
+    return _next_state(_update_counters(claim.counters, outcome, policy), outcome, policy)[0] is State.DEAD
 
 
 _SUCCESS = Ended.SUCCESS
@@ -210,8 +214,12 @@ _SUCCEEDED = State.SUCCEEDED
 _FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED})
 
 
-def _update_counters(counters: Counters, outcome: Outcome) -> Counters:
+def _update_counters(counters: Counters, outcome: Outcome, policy: Policy) -> Counters:
     ended = outcome.ended
+    if policy.counts_own_retries and ended is Ended.RETRY_LATER:  # On a broker, the retry would be a new message.
+        return Counters(attempt=counters.attempt + 1, releases=counters.releases)
+    if policy.counts_own_retries and ended is Ended.CHILD_DIED:
+        return counters._replace(attempt=counters.attempt + 1, crashes=counters.crashes + 1)
     if ended in _FAILED or ended is Ended.REJECT:
         return counters._replace(attempt=counters.attempt + 1)
     if ended is Ended.CRASH:
@@ -247,7 +255,8 @@ def _after_failure(counters: Counters, outcome: Outcome, policy: Policy) -> tupl
         return State.SCHEDULED, None
     if not outcome.retryable or (policy.counts_own_retries and outcome.ended is Ended.TIMEOUT):
         return State.DEAD, DeadReason.PERMANENT
-    if counters.attempt >= policy.attempts_for(outcome):
+    is_own_kill = policy.counts_own_retries and outcome.ended is Ended.CHILD_DIED
+    if (counters.crashes if is_own_kill else counters.attempt) >= policy.attempts_for(outcome):
         return State.DEAD, DeadReason.ATTEMPTS
     return State.SCHEDULED, None
 

@@ -103,8 +103,6 @@ def test_warm_shutdown_finishes_the_running_task_and_takes_no_other(shop):
     running = shop.tasks.wait.delay("go")
     with shop.worker() as worker:
         shop.await_event("waiting go")
-        # At a shutdown, Celery's pool forgets a task whose start its child has not reported yet.
-        until(lambda: any((shop.celery.control.inspect(limit=1).active() or {}).values()))
         worker.terminate()
         until(lambda: "draining" in shop.log())
         worker.terminate()

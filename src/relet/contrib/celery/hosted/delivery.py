@@ -203,7 +203,7 @@ class Delivery:
             self._call.held += report.held
             has_failed, info, _ = report.value
             ending = _ending_of(info) if has_failed else Ending(result=report.result)
-            self._finish(partial(callback, report.value), ending)
+            self._finish(partial(callback, report.value), ending, is_reported=True)
         elif hasattr(report, "exception"):  # The task has raised SystemExit in the worker's own process.
             self._on_failed(self._request.on_failure, report)
         else:  # Its greenlet was killed.
@@ -212,8 +212,12 @@ class Delivery:
     def _on_failed(self, callback: Callable[..., object], info: Any) -> None:
         self._finish(partial(callback, info), _ending_of(info))
 
-    def _finish(self, callback: Callable[[], object], ending: Ending) -> None:
-        """Let Celery handle the task's end, and then end the delivery."""
+    def _finish(self, callback: Callable[[], object], ending: Ending, *, is_reported: bool = False) -> None:
+        """Let Celery handle the task's end, and then end the delivery.
+
+        `is_reported` means that the task has ended by itself. Celery may still have cancelled it, because it reads no
+        reports during a soft shutdown.
+        """
         request = self._request
         if self._is_withdrawn:
             worker_state.task_ready(request)
@@ -225,9 +229,10 @@ class Delivery:
             ending = INTERRUPTED
         finally:
             CURRENT_RUN.reset(token)
+            was_cut_short = internals.was_cancelled(request) and not is_reported
             if internals.was_revoked(request):
                 ending = Ending(Cancel("revoked"))
-            elif ending.error is not None and (internals.was_cancelled(request) or not request.acknowledged):
+            elif ending.error is not None and (was_cut_short or not request.acknowledged):
                 ending = INTERRUPTED
             self._end(ending)
 

@@ -170,7 +170,7 @@ class HostedRun(Run):
         if error is None:
             return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, self._ending.result)))
         if isinstance(error, exceptions.WorkerLostError):
-            if self._is_requeued:  # This counts as an attempt, so a task cannot kill its process for ever.
+            if self._is_requeued:  # These deaths are counted, so a task cannot kill its process for ever.
                 raise Concluded(Outcome(Ended.CHILD_DIED, error=describe(error), delay_us=0))
             if (result := self._loop.call(partial(self._stored_result, request))) is not None:
                 return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, result)))

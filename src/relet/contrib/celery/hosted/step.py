@@ -15,7 +15,7 @@ from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.services import repeating, running_services
-from relet.introspection.celery import bootsteps, pool_size, signals, worker_state
+from relet.introspection.celery import bootsteps, keep_sent_tasks, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
 from relet.work.system.fork_safety import at_fork
@@ -74,6 +74,7 @@ class ReletStep(bootsteps.StartStopStep):
 
     def start(self, consumer: Any) -> None:
         require_watched_pool(consumer)
+        keep_sent_tasks(consumer.pool)
         self._prefetches = any(map(has_own_strategy, consumer.app.tasks.values()))
         for finding in self._adapter.findings():
             if finding.level == "warning":
