@@ -39,6 +39,8 @@ virtual: Any = import_module("kombu.transport.virtual")
 _einfo: Any = import_module("billiard.einfo")
 _pools: Any = import_module("kombu.pools")
 _symbol_by_name: Any = cache(import_module("kombu.utils.imports").symbol_by_name)
+_solo: Any = import_module("celery.concurrency.solo")
+_thread: Any = import_module("celery.concurrency.thread")
 _state: Any = import_module("celery._state")
 _trace: Any = import_module("celery.app.trace")
 
@@ -220,6 +222,16 @@ def worker_app() -> Any:
 def pool_size(pool: Any) -> int:
     """Return the concurrency of a pool. Before Celery 5.7, a green pool's `num_processes` counts its running tasks."""
     return pool._pool.size if pool.is_green else pool.num_processes
+
+
+def is_solo(pool: Any) -> bool:
+    """Return whether a pool runs each task in the thread of Celery's loop."""
+    return isinstance(pool, _solo.TaskPool)
+
+
+def has_threads(pool: Any) -> bool:
+    """Return whether a pool runs its tasks in threads or greenlets of the worker's own process."""
+    return pool.is_green or isinstance(pool, _thread.TaskPool)
 
 
 def send_to_pool(consumer: Any, task: Any, message: Any) -> None:

@@ -13,6 +13,8 @@ from tests.support.waiting import WAIT_SECONDS, until
 
 SOURCE = Path(__file__).with_name("shop.py")
 LOADER = "relet.contrib.celery:Loader"
+COLD_START = {"PYTHONHASHSEED": "1"}
+"""A variable that the warm parent cannot apply, for a worker that must import Relet itself, as under gevent."""
 
 
 class Deployment:

@@ -13,14 +13,12 @@ from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostErr
 from relet.errors import UsageError
 from relet.store.schema import bring_up_to_date
 from relet.web.pages.page import ROOT
-from tests.contrib.celery_adapter.deployment import deployed, value
+from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
 
 NODE = "main@box"
-COLD_START = {"PYTHONHASHSEED": "1"}
-"""A variable that the warm parent cannot apply, for a worker that must import Relet itself, as under gevent."""
 
 
 @pytest.fixture

@@ -2,10 +2,13 @@
 
 import os
 import signal
+import time
 
 import pytest
 
-from tests.contrib.celery_adapter.deployment import deployed, value
+from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS
+from relet.contrib.celery.hosted.start_gate import StartGate
+from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
@@ -93,3 +96,103 @@ def test_retries_do_not_use_up_the_allowance_for_killed_children(tmp_path, has_l
             shop.job(killer, "dead")
             assert shop.events().count("dies") == 3
             assert value(survivor) == "survived"
+
+
+COMPUTES = """
+@task(ignore_result=True)
+def compute(number):
+    record("began", number)
+    until = time.monotonic() + 0.02
+    while time.monotonic() < until:
+        pass
+    time.sleep(0.05)
+"""
+
+
+def starts(shop):
+    return [int(event.split()[1]) for event in shop.events() if event.startswith("began")]
+
+
+@pytest.mark.parametrize(
+    ("pool", "size", "most_buried"),
+    [("prefork", 3, 3), ("solo", 1, 1), ("threads", 40, 8), ("gevent", 40, 2), ("eventlet", 40, 2)],
+)
+def test_kill_in_a_backlog_repeats_no_task_and_buries_only_those_about_to_begin(shop, pool, size, most_buried):
+    shop.extend(COMPUTES)
+    results = [shop.celery.send_task("shop.compute", [number]) for number in range(50)]
+    with shop.worker("-P", pool, "-c", str(size), **COLD_START) as worker:
+        until(lambda: len(starts(shop)) >= 10)
+        os.killpg(worker.pid, signal.SIGKILL)
+
+    with shop.worker("-c", "4"):
+        until(lambda: all(job.state in ("succeeded", "dead") for job in shop.relet.jobs.list(limit=100)))
+
+    began = starts(shop)
+    buried = [result for number, result in enumerate(results) if number not in began]
+    assert len(began) == len(set(began))
+    assert len(buried) <= most_buried
+    assert all(shop.job(result).state == "dead" for result in buried)
+
+
+BEGINS_LATE = """
+signals.task_received.connect(lambda **_: wait_for_file("received"), weak=False)
+
+@task
+def end_worker():
+    record("began", 0)
+    os.killpg(0, signal.SIGKILL)
+"""
+
+
+@pytest.mark.parametrize("pool", ["solo", "threads", "gevent"])
+def test_task_that_began_late_in_the_workers_process_is_not_repeated(shop, pool):
+    shop.extend(BEGINS_LATE)
+    result = shop.celery.send_task("shop.end_worker")
+    with shop.worker("-P", pool, **COLD_START) as worker:
+        shop.await_event("waiting received")
+        time.sleep(3 * BEGINS_WITHIN_SECONDS)
+        (shop.path / "received").touch()
+        worker.wait(WAIT_SECONDS)
+
+    with shop.worker():
+        shop.job(result, "dead")
+    assert starts(shop) == [0]
+
+
+HOLDS_THE_HUB = """
+from gevent.monkey import get_original
+
+@signals.task_received.connect(weak=False)
+def hold_the_hub(request, **_):
+    if request.name == "shop.total" and not Path("released").exists():
+        record("holding")
+        get_original("time", "sleep")(600)
+"""
+
+
+def test_task_that_a_blocked_hub_kept_from_beginning_survives_kills(shop):
+    shop.extend(HOLDS_THE_HUB)
+    for kills in (1, 2):
+        with shop.worker("-P", "gevent", **COLD_START) as worker:
+            if kills == 1:
+                assert value(shop.tasks.add.delay(1, 2)) == 3
+                result = shop.tasks.total.delay([1, 2])
+            until(lambda: shop.events().count("holding") == kills)  # noqa: B023  it is called at once
+            worker.kill()
+    (shop.path / "released").touch()
+
+    with shop.worker():
+        assert value(result) == 3
+
+
+def test_start_is_not_recorded_for_a_job_that_the_worker_has_lost(shop):
+    bridge = shop.celery.relet_adapter.bridge
+    result = shop.tasks.wait.delay("go")
+    with shop.worker():
+        shop.await_event("waiting go")
+        job_id = shop.job(result).id.bytes
+        gate = StartGate(bridge)
+        answers = [gate.enter((job_id, epoch), bytes(16), needs_record=True) for epoch in (0, 1)]
+        (shop.path / "go").touch()
+
+    assert answers == [False, True]

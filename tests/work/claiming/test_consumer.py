@@ -66,6 +66,17 @@ def take(consumer: Consumer, now: int, *given: Claim) -> TurnSummary:
     return consumer.handle_turn_result(turn, answer(turn, *given), now, 100)
 
 
+def test_worker_claims_no_more_jobs_than_can_begin_soon() -> None:
+    consumer = make_consumer(slots=100)
+    consumer.start_room = lambda: 0
+    assert expect_sleep(consumer, 0).until == 2 * MS
+
+    consumer.start_room = lambda: 5
+    request = expect_turn(consumer, 2 * MS).request
+    assert request is not None
+    assert request.limit == 5
+
+
 def test_new_worker_starts_by_requesting_a_small_batch_of_jobs() -> None:
     turn = expect_turn(make_consumer(slots=7), 0)
     assert turn.request is not None

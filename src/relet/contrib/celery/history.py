@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -13,11 +14,16 @@ from msgspec.structs import replace
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.formats.moment import from_at
 from relet.introspection.celery import backends, states
-from relet.job.job import Claim, options_of
+from relet.job.job import Claim, ClaimKey, options_of
+from relet.job.outcome import Ended
+from relet.runtime.clock import DAY
+from relet.store.jobs.adapters import mark_claims
 from relet.store.port.adapters import celery_run_key
+from relet.store.port.rows import AttemptRow
 
 BEGINS_WITHIN_SECONDS = 0.1
 """A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
+KEEP_STARTS_US = DAY
 
 
 class LastRun(msgspec.Struct, frozen=True):
@@ -75,6 +81,35 @@ def marked_not_begun(bridge: Bridge, claim: Claim) -> Generator[None]:
     mark_not_begun(bridge, claim.job_id, last, earlier_starts + 1)
     yield
     save_last_run(bridge, claim.job_id, last)
+
+
+def announce_records(bridge: Bridge, session_id: bytes) -> None:
+    """Promise that this session records the start of every task that may not be repeated. Each record renews that."""
+    bridge.put(_records_starts_key(session_id), "", KEEP_STARTS_US)
+
+
+def record_starts(bridge: Bridge, sessions: Mapping[ClaimKey, bytes]) -> set[ClaimKey]:
+    """Record that the tasks of these claims begin now. Return the claims that their sessions still hold."""
+    marks = {claim: (_start_key(*claim), _records_starts_key(session_id)) for claim, session_id in sessions.items()}
+    return bridge.change(lambda store: store.write_values(partial(mark_claims, marks, KEEP_STARTS_US)))
+
+
+def never_began(bridge: Bridge, attempts: Sequence[AttemptRow], now: int) -> bool:
+    """Return whether the workers of all these attempts have died, and would have recorded a start but have not."""
+    trusted_since_at = now - KEEP_STARTS_US // 2  # The record of an older start might expire before it is read.
+    if any(each.outcome != Ended.LOST or each.started_at < trusted_since_at for each in attempts):
+        return False
+    sessions = {_records_starts_key(each.session_id) for each in attempts}
+    keys = [*sessions, *(_start_key(each.job_id, each.epoch) for each in attempts)]
+    return {key for key, _ in bridge.read(lambda store: store.read_values(keys))} == sessions
+
+
+def _start_key(job_id: bytes, epoch: int) -> str:
+    return f"celery-start-{job_id.hex()}-{epoch}"
+
+
+def _records_starts_key(session_id: bytes) -> str:
+    return f"celery-records-starts-{session_id.hex()}"
 
 
 def has_backend(owner: Any) -> bool:

@@ -8,12 +8,15 @@ from contextvars import ContextVar
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple, NoReturn
 
+from msgspec.structs import replace
+
 from relet.context import Context
 from relet.contrib.celery.atomic_next_steps import NextSteps
 from relet.contrib.celery.backend import Backend
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.contrib.celery.history import (
     LastRun,
+    never_began,
     read_last_run,
     revoked_key,
     save_last_run,
@@ -31,6 +34,7 @@ from relet.introspection.celery import Traced, exceptions, kombu_json, signals, 
 from relet.job.job import Claim, options_of
 from relet.job.outcome import Cancel, Concluded, Ended, Outcome, Reject, RetryLater
 from relet.runtime.clock import DAY, SECOND
+from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
 from relet.store.port.rows import AttemptRow
 
@@ -122,6 +126,9 @@ class Run(TaskCall):
         if self._earlier_starts and not self._is_revived:
             self._last = read_last_run(bridge, claim.job_id)
         self._interruption = self._find_interruption()
+        if self._interruption == Ended.LOST and not self._may_repeat() and self._has_never_begun():
+            self._interruption = None
+            self._last = replace(self._last, starts=self._earlier_starts)
         self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
         self._message = unpack(self._last.retry or claim.args, claim.queue)
         self._is_requeued = False
@@ -136,9 +143,19 @@ class Run(TaskCall):
             return None
         return getattr(self._interrupted_attempt(), "outcome", None)
 
+    def _has_never_begun(self) -> bool:
+        """Return whether the task has provably begun under none of the claims since its last saved run."""
+        claims = self._earlier_starts - self._last.starts
+        if self._last.is_final or not 0 < claims <= len(self._attempts):
+            return False
+        return never_began(self.bridge, self._attempts[-claims:], self._claim.claimed_at)
+
+    @cached_property
+    def _attempts(self) -> list[AttemptRow]:
+        return self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
+
     def _interrupted_attempt(self) -> AttemptRow | None:
-        attempts = self.bridge.read(lambda store: store.insights.attempts(self._claim.job_id))
-        return next((each for each in reversed(attempts) if each.outcome in _INTERRUPTIONS), None)
+        return next((each for each in reversed(self._attempts) if each.outcome in _INTERRUPTIONS), None)
 
     def execute(self) -> Any:
         request = self._prepare()

@@ -5,10 +5,10 @@ The writes are scripts, so that they can also run in the application's own trans
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import TypeVar
 
-from relet.job.job import Claim
+from relet.job.job import Claim, ClaimKey
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
@@ -25,6 +25,15 @@ MAX_COUNTED_AT_ONCE = 20_000
 def put_value(key: str, field: str, value: str, keep_us: int) -> SqlScript[None]:
     """Set one field of a key. It expires after `keep_us`."""
     yield SqlStep("adapter_value_put", [{"key": key, "field": field, "value": value, "keep_us": keep_us}])
+
+
+def mark_claims(marks: Mapping[ClaimKey, Sequence[str]], keep_us: int) -> SqlScript[set[ClaimKey]]:
+    """Give an empty value to the keys of each claim that still holds its job, and return those claims."""
+    claims = [{"job_id": job_id, "epoch": epoch} for job_id, epoch in sorted(marks)]
+    held = {(job_id, epoch) for job_id, epoch in (yield SqlStep("adapter_claim_lock", claims, fetch=True))}
+    keys = sorted({key for claim in held for key in marks[claim]})
+    yield SqlStep("adapter_value_put", [{"key": key, "field": "", "value": "", "keep_us": keep_us} for key in keys])
+    return held
 
 
 def count_fields(keys: Sequence[str], keep_us: int) -> SqlScript[list[int]]:

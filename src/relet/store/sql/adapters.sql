@@ -69,6 +69,11 @@ select v.field from relet.adapter_value v where v.key = :key order by v.field li
 update relet.running set percent = :percent, message = :message, progress_at = relet.now_us()
 where job_id = :job_id and epoch = :epoch;
 
+-- name: adapter_claim_lock
+-- Return a row if the job is still running under this claim, and keep it from being taken back until the commit.
+select r.job_id, r.epoch from relet.running r where r.job_id = :job_id and r.epoch = :epoch
+for update;
+
 -- name: adapter_result_erase
 update relet.finished set result = null where job_id = :job_id;
 

@@ -45,7 +45,7 @@ class HostedAdapter(CeleryAdapter):
         if self.step is None:
             declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
         else:
-            new_run = partial(HostedRun, self.step.loop)
+            new_run = partial(HostedRun, self.step.loop, self.step.gate)
             declare_tasks(self.bridge, {}, in_processes=False, hosted_run=new_run, default_limits=self.step.time_limits)
 
     def prepare_worker(self, settings: Settings) -> Settings:

@@ -93,6 +93,7 @@ class Delivery:
         call: TaskCall,
         job: PoolJob,
         message: Any,
+        may_begin: Callable[[], bool],
         on_begun: Callable[[], object],
         on_ended: Callable[[], object],
     ) -> None:
@@ -100,6 +101,7 @@ class Delivery:
         self._call = call
         self.job = job
         self._message = message
+        self._may_begin = may_begin
         self._on_begun = on_begun
         self._on_ended = on_ended
         self._request: Any = None
@@ -185,6 +187,9 @@ class Delivery:
 
     # ── Called by the pool, with Celery's own callback ──
     def _on_accepted(self, callback: Callable[..., object], *details: object) -> None:
+        if not self._may_begin():
+            self._skip()
+            return
         self.has_begun = True
         self._on_begun()
         callback(*details)
@@ -192,9 +197,16 @@ class Delivery:
         if self._is_withdrawn and internals.can_kill(pool):
             internals.kill_task(pool, self._request)
 
+    def _skip(self) -> None:
+        self._is_withdrawn = self.job.is_skipped = True
+        worker_state.task_ready(self._request)
+        self._end(INTERRUPTED)
+
     def _on_timeout(self, callback: Callable[..., object], soft: bool, timeout: float) -> None:
         if soft:
             callback(soft, timeout)
+        elif not self.has_begun:  # gevent's time limit includes the wait for the store.
+            self._skip()
         else:
             self._finish(partial(callback, soft, timeout), Ending(exceptions.TimeLimitExceeded(timeout)))
 

@@ -25,6 +25,8 @@ class PoolJob:
     may_have_sent: bool
     must_stop: bool = False
     """Set when the job is cancelled or lost. A child process has only a copy, and is killed instead."""
+    is_skipped: bool = False
+    """Set if the pool has accepted the task, but must not begin it."""
 
 
 class Report(NamedTuple):
@@ -51,8 +53,10 @@ class PoolCall(TaskCall):
         return self._job.must_stop
 
 
-def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any) -> Report:
+def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any) -> Report | None:
     """Call Celery's tracer as a part of this job."""
+    if job.is_skipped:
+        return None
     bridge = worker_app().relet_adapter.bridge
     call = PoolCall(bridge, job)
     run_token = CURRENT_RUN.set(call)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from threading import Event
+from threading import Event, Lock
 from typing import Any, NoReturn, cast
 
 from msgspec.structs import replace
@@ -16,12 +16,13 @@ from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, 
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
+from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.interrupts import requested_signal
 from relet.contrib.celery.run import CURRENT_RUN, Run, Skipped
 from relet.contrib.celery.tasks import shown_result
-from relet.errors import PayloadError, Verdict
+from relet.errors import PayloadError, StoreError, Verdict
 from relet.formats.textsafe import STACK_CHARS, describe, storable_text
-from relet.introspection.celery import Traced, exceptions, kombu_errors, states
+from relet.introspection.celery import Traced, exceptions, is_solo, kombu_errors, states
 from relet.job.job import Claim
 from relet.job.outcome import Concluded, Ended, Outcome
 from relet.logs import get_logger
@@ -33,15 +34,21 @@ from relet.work.runs.context_backend import RunContextBackend
 class HostedRun(Run):
     """A run whose task Celery's own strategy and pool execute."""
 
-    def __init__(self, loop: Loop, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+    def __init__(self, loop: Loop, gate: StartGate | None, bridge: Bridge, ctx: Context, claim: Claim) -> None:
         super().__init__(bridge, ctx, claim)
         self._loop = loop
+        self._gate = gate
+        self._key = claim.job_id, claim.epoch
         self._clock = bridge.app._real_clock
         self._core = cast("RunContextBackend", RUNNING.get())
         self._changed = Event()
         self._wants_steps = False
         """Whether each step towards the task's beginning must wake this thread. A quick task wakes it only at its end."""
         self._is_marked = False
+        self._may_still_begin = True
+        self._has_begun = False
+        self._begin_lock = Lock()
+        """Keeps a task in this process from beginning while it is being marked as not begun."""
         self._delivery: Delivery | None = None
         self._delivered_at = 0
         self._ending = Ending()
@@ -51,8 +58,12 @@ class HostedRun(Run):
         self._wants_steps = self._ctx.cancelled
         self._loop.waiters.add(self._changed)
         try:
+            if self._gate is not None and not has_own_strategy(self._task):
+                self._gate.expect(self._key, self._core.session_id)
             return super().execute()
         finally:
+            if self._gate is not None:
+                self._gate.forget(self._key)
             self._loop.waiters.discard(self._changed)
 
     def _may_repeat(self) -> bool:
@@ -104,7 +115,31 @@ class HostedRun(Run):
             request.message.headers["eta"] = None  # The store has decided that the job is due.
         job = PoolJob(replace(self._claim, args=""), self._id, self._may_have_sent)
         self._delivered_at = self._clock.steady()
-        self._delivery = Delivery(self._loop, self, job, request.message, self._on_step, self._changed.set)
+        self._delivery = Delivery(
+            self._loop, self, job, request.message, self._may_begin, self._on_step, self._changed.set
+        )
+
+    def _may_begin(self) -> bool:
+        """Make sure that a kill from now on does not repeat the task. Return False if the task must not begin.
+
+        The pool calls this when it accepts the task. A child process does not wait for that, and has already begun.
+        """
+        gate = self._gate
+        if gate is None and not is_solo(self._loop.consumer.pool):
+            return True
+        wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
+        try:
+            if gate and not gate.enter(self._key, self._core.session_id, needs_record=not self._task.acks_late):
+                return False
+            with self._begin_lock:
+                if self._may_still_begin and not self._ctx.cancelled:
+                    self._undo_mark()
+                    self._has_begun = True
+                return self._has_begun
+        except StoreError:
+            return False
+        finally:
+            OUTAGE_WAIT_US.reset(wait_token)
 
     def _on_step(self) -> None:
         if self._wants_steps:
@@ -117,9 +152,8 @@ class HostedRun(Run):
             return delivery.ending is not None or self._loop.is_closed
 
         self._wait(lambda: delivery.has_begun or is_over() or self._ctx.cancelled, self._delivered_at)
-        if self._is_marked and delivery.has_begun:
-            self._is_marked = False
-            save_last_run(self.bridge, self._claim.job_id, self._last)
+        if delivery.has_begun:
+            self._undo_mark()
         self._wait_without_limit(lambda: is_over() or self._ctx.cancelled)
         if not is_over():
             delivery.job.must_stop = True
@@ -133,6 +167,8 @@ class HostedRun(Run):
 
     def _wait(self, is_done: Callable[[], bool], since_at: int) -> None:
         """Wait for a step before the task's beginning. If that is slow, make sure that a kill repeats the task."""
+        if self._gate is not None:  # Without a record of its start, the task counts as not begun anyway.
+            self._wait_without_limit(is_done)
         while not is_done():
             left_seconds = BEGINS_WITHIN_SECONDS - (self._clock.steady() - since_at) / SECOND
             if left_seconds <= 0 and self._wants_steps:
@@ -150,10 +186,16 @@ class HostedRun(Run):
 
     def _mark_not_begun(self) -> None:
         needs_recovery = self._interruption is not None and not self._may_repeat()
-        if not (self._is_marked or needs_recovery or has_own_strategy(self._task)):
-            last = replace(self._last, may_have_sent=self._may_have_sent)
-            mark_not_begun(self.bridge, self._claim.job_id, last, self._earlier_starts + 1)
-            self._is_marked = True
+        with self._begin_lock:
+            if not (self._is_marked or self._has_begun or needs_recovery or has_own_strategy(self._task)):
+                last = replace(self._last, may_have_sent=self._may_have_sent)
+                mark_not_begun(self.bridge, self._claim.job_id, last, self._earlier_starts + 1)
+                self._is_marked = True
+
+    def _undo_mark(self) -> None:
+        if self._is_marked:
+            save_last_run(self.bridge, self._claim.job_id, self._last)
+            self._is_marked = False
 
     def _revoke_signal(self) -> str | None:
         """Return the signal for a cancelled job. If the job was lost instead, its next run decides the task's state."""
@@ -162,6 +204,7 @@ class HostedRun(Run):
         return requested_signal(self.bridge, self._claim.job_id)
 
     def _release(self, *, has_begun: bool) -> NoReturn:
+        self._may_still_begin = False
         if not has_begun:
             self._mark_not_begun()
         raise Concluded(Outcome(Ended.RELEASE, error="Celery's worker has given the task back"))

@@ -14,8 +14,9 @@ from relet.app.adapter import load_adapter
 from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
 from relet.contrib.celery.hosted.loop import Loop
+from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.services import repeating, running_services
-from relet.introspection.celery import bootsteps, keep_sent_tasks, pool_size, signals, worker_state
+from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
 from relet.work.system.fork_safety import at_fork
@@ -51,6 +52,7 @@ class ReletStep(bootsteps.StartStopStep):
         """Prepare the worker, before the pool forks and before the strategies keep a reference to its `apply_async`."""
         bridge = self._adapter.bridge
         self.loop = Loop(consumer)
+        self.gate = StartGate(bridge) if has_threads(consumer.pool) else None
         self._outgoing = Outgoing(bridge)
         self._log_event = EventLogger(bridge.app._real_clock)
         self._log_lock = RLock()
@@ -128,6 +130,7 @@ class ReletStep(bootsteps.StartStopStep):
         app = self._adapter.bridge.app
         weights = {name: app.settings.queues.get(name, 1) for name in sorted(queues)}
         worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
+        worker._start_room = self.gate and self.gate.room
         worker.start()
         self._current = worker
         self._workers = [*(each for each in self._workers if not each.wait(0)), worker]
