@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relet.clock import SECOND
 from relet.job.poison import (
     MAX_GAP_US,
     MIN_GAP_US,
@@ -12,6 +13,7 @@ from relet.job.poison import (
     HeldJob,
     Judgement,
     assign_blame,
+    hold_back_us,
 )
 
 LAST = TOO_MANY_SUSPICIONS - 1
@@ -70,3 +72,16 @@ def test_only_the_job_with_the_most_worker_crashes_is_marked_as_poison(
     poison = [one for one in jobs if one.suspicions + (one.job_id not in spared) >= TOO_MANY_SUSPICIONS]
     assert len(poison) == (max(suspicions, default=0) == LAST and suspicions.count(LAST) == 1)
     assert not {one.job_id for one in poison} & later.keys()
+
+
+@pytest.mark.parametrize(("deaths", "shortest_seconds"), [(2, 30), (3, 120), (4, 480), (5, 1800), (7, 1800)])
+def test_suspects_are_held_back_for_growing_different_and_capped_times(deaths: int, shortest_seconds: int) -> None:
+    delays = {hold_back_us(bytes([number]), deaths) / (shortest_seconds * SECOND) for number in range(100)}
+
+    assert len(delays) == 100
+    assert 1 <= min(delays) < 1.1
+    assert 1.9 < max(delays) < 2
+
+
+def test_first_death_holds_no_job_back() -> None:
+    assert hold_back_us(b"job", 1) == 0

@@ -10,6 +10,7 @@ if its count is higher than that of every job that ran beside it. This module do
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -33,6 +34,7 @@ Running the jobs separately reveals which one crashes the worker.
 
 MIN_GAP_US = 10_000_000
 MAX_GAP_US = 3_600_000_000
+FIRST_HOLD_BACK_US = 30_000_000
 
 
 class HeldJob(msgspec.Struct, frozen=True):
@@ -73,3 +75,16 @@ def assign_blame(held: Iterable[HeldJob], now: int) -> Judgement:
     gap = min(max(MIN_GAP_US, 2 * (now - suspects[0].claimed_at)), MAX_GAP_US) << (first - STAGGER_SUSPICIONS)
     spared = [job.job_id for job in suspects if job.suspicions + 1 >= TOO_MANY_SUSPICIONS]
     return Judgement(spared, {job.job_id: position * gap for position, job in enumerate(suspects) if position})
+
+
+def hold_back_us(job_id: bytes, suspicions: int) -> int:
+    """Return how long a suspect waits before it runs again in a worker that cannot isolate it, such as Celery's own.
+
+    That is 30 to 60 seconds after the second death, four times as long after each further one, and at most an hour. The
+    suspects of one death wait for different times, so that a harmless one can finish before the next death.
+    """
+    if suspicions < SOLO_SUSPICIONS:
+        return 0
+    shortest_us = min(FIRST_HOLD_BACK_US * 4 ** (suspicions - SOLO_SUSPICIONS), MAX_GAP_US // 2)
+    digest = hashlib.sha256(b"%d %b" % (suspicions, job_id)).digest()
+    return shortest_us + int.from_bytes(digest) % shortest_us

@@ -196,3 +196,32 @@ def test_start_is_not_recorded_for_a_job_that_the_worker_has_lost(shop):
         (shop.path / "go").touch()
 
     assert answers == [False, True]
+
+
+KILLS_ITS_WORKER = """
+@task(acks_late=True)
+def hungry():
+    while Path("events").read_text().count("waiting go") <= Path("events").read_text().count("kills"):
+        time.sleep(0.02)
+    record("kills")
+    os.killpg(0, signal.SIGKILL)
+"""
+
+
+def test_suspects_are_held_back_for_different_times_after_the_second_death(shop):
+    shop.extend(KILLS_ITS_WORKER)
+    hungry, neighbour = shop.celery.send_task("shop.hungry"), shop.tasks.wait_late.delay("go")
+    for _ in range(2):
+        with shop.worker() as worker:
+            assert worker.wait(WAIT_SECONDS) == -signal.SIGKILL
+    (shop.path / "go").touch()
+
+    with shop.worker():
+        due = {shop.job(result, "scheduled").info().run_at for result in (hungry, neighbour)}
+        shop.job(hungry).cancel()
+        assert "it may be what kills them" in shop.command("jobs", "why", neighbour.id)
+        shop.command("jobs", "snooze", neighbour.id, "--due", "now")
+        assert value(neighbour) == 1
+
+    assert (len(due), shop.events().count("kills")) == (2, 2)
+    assert "2 workers have died while they ran it" in shop.log(2)

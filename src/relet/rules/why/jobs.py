@@ -62,6 +62,8 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     attempt: int = 0
     """The number of failed attempts."""
     suspicions: int = 0
+    is_adapted: bool = False
+    """Whether the job runs a task of another library, such as Celery."""
     max_attempts: int | None = None
     """The job's maximum number of attempts, or None if it uses its task's default and that is not known here."""
     expires_at: int | None = None
@@ -420,8 +422,11 @@ def _explain_next_to_run(job: JobSituation) -> str:
 def _remarks(job: JobSituation) -> Iterator[str]:
     """Yield additional notes about conditions that do not block the job."""
     if job.suspicions >= SOLO_SUSPICIONS:
+        precaution = (
+            "it may be what kills them" if job.is_adapted else "it will run alone, in a child process of its own"
+        )
         yield (
-            f"It was held by {job.suspicions} workers that died, so it will run alone, in a child process of its own. "
+            f"It was held by {job.suspicions} workers that died, so {precaution}. "
             f"If you know that it kills workers, cancel it: relet jobs cancel {job.id}"
         )
     if job.closed is not None:

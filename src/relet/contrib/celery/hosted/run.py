@@ -25,6 +25,7 @@ from relet.formats.textsafe import STACK_CHARS, describe, storable_text
 from relet.introspection.celery import Traced, exceptions, is_solo, kombu_errors, states
 from relet.job.job import Claim
 from relet.job.outcome import Concluded, Ended, Outcome
+from relet.job.poison import hold_back_us
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND
 from relet.store.connections.current import RUNNING
@@ -54,6 +55,7 @@ class HostedRun(Run):
         self._ending = Ending()
 
     def execute(self) -> Any:
+        self._hold_back_if_suspected()
         self._core.on_wake = self._changed.set
         self._wants_steps = self._ctx.cancelled
         self._loop.waiters.add(self._changed)
@@ -65,6 +67,22 @@ class HostedRun(Run):
             if self._gate is not None:
                 self._gate.forget(self._key)
             self._loop.waiters.discard(self._changed)
+
+    def _hold_back_if_suspected(self) -> None:
+        """Postpone a task that may have killed its last workers. Celery's pool cannot run it apart from other tasks."""
+        deaths = self._claim.counters.suspicions
+        if not (deaths and self._interruption is not None and self._may_repeat()):
+            return
+        latest = next((each for each in reversed(self._attempts) if each.outcome != Ended.RELEASE), None)
+        if latest is None or latest.outcome != Ended.LOST:  # It has been held back since that death.
+            return
+        delay_us = latest.ended_at + hold_back_us(self._claim.job_id, deaths) - self._claim.claimed_at
+        if delay_us > 0:
+            reason = f"{deaths} workers have died while they ran it, so it is held back in case it killed them"
+            get_logger("relet.celery").warning(
+                "%s[%s] runs again in %d seconds: %s", self._task.name, self._id, delay_us // SECOND, reason
+            )
+            raise Concluded(Outcome(Ended.SNOOZE, error=reason, delay_us=delay_us, started=False))
 
     def _may_repeat(self) -> bool:
         return has_own_strategy(self._task) or super()._may_repeat()  # Its job ends at the acknowledgement.
