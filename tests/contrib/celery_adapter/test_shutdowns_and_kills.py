@@ -192,7 +192,7 @@ def test_start_is_not_recorded_for_a_job_that_the_worker_has_lost(shop):
         shop.await_event("waiting go")
         job_id = shop.job(result).id.bytes
         gate = StartGate(bridge)
-        answers = [gate.enter((job_id, epoch), bytes(16), needs_record=True) for epoch in (0, 1)]
+        answers = [gate.enter((job_id, epoch), needs_record=True) for epoch in (0, 1)]
         (shop.path / "go").touch()
 
     assert answers == [False, True]

@@ -73,6 +73,17 @@ def test_only_the_first_value_of_a_key_is_added(store):
     assert store.read_values(["key"]) == [("key", "first")]
 
 
+def test_only_a_claim_that_holds_its_job_is_marked(store):
+    put(store, *news(2))
+    worker = Worker(store)
+    held, ended = worker.claim()
+    worker.end(ended)
+    claims = {"held": (held.job_id, 1), "earlier": (held.job_id, 0), "ended": (ended.job_id, 1)}
+
+    assert store.mark_claims(claims, HOUR) == store.mark_claims(claims, HOUR) == {"held"}
+    assert store.read_values(list(claims)) == [("held", "")]
+
+
 def test_each_field_is_counted_once_before_and_after_it_joins_the_counter(store):
     key = "celery-chord-ended-group"
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import contextmanager
 from datetime import UTC
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -17,7 +16,6 @@ from relet.introspection.celery import backends, states
 from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Ended
 from relet.runtime.clock import DAY
-from relet.store.jobs.adapters import mark_claims
 from relet.store.port.adapters import celery_run_key
 from relet.store.port.rows import AttemptRow
 
@@ -84,14 +82,14 @@ def marked_not_begun(bridge: Bridge, claim: Claim) -> Generator[None]:
 
 
 def announce_records(bridge: Bridge, session_id: bytes) -> None:
-    """Promise that this session records the start of every task that may not be repeated. Each record renews that."""
+    """Promise that this session records the start of every task that may not be repeated. The promise expires."""
     bridge.put(_records_starts_key(session_id), "", KEEP_STARTS_US)
 
 
-def record_starts(bridge: Bridge, sessions: Mapping[ClaimKey, bytes]) -> set[ClaimKey]:
-    """Record that the tasks of these claims begin now. Return the claims that their sessions still hold."""
-    marks = {claim: (_start_key(*claim), _records_starts_key(session_id)) for claim, session_id in sessions.items()}
-    return bridge.change(lambda store: store.write_values(partial(mark_claims, marks, KEEP_STARTS_US)))
+def record_starts(bridge: Bridge, claims: Iterable[ClaimKey]) -> set[ClaimKey]:
+    """Record that the tasks of these claims begin now. Return the claims that still hold their jobs."""
+    by_key = {_start_key(*claim): claim for claim in claims}
+    return {by_key[key] for key in bridge.change(lambda store: store.mark_claims(by_key, KEEP_STARTS_US))}
 
 
 def never_began(bridge: Bridge, attempts: Sequence[AttemptRow], now: int) -> bool:

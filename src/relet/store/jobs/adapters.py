@@ -6,6 +6,7 @@ The writes are scripts, so that they can also run in the application's own trans
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping, Sequence
+from operator import itemgetter
 from typing import TypeVar
 
 from relet.job.job import Claim, ClaimKey
@@ -25,15 +26,6 @@ MAX_COUNTED_AT_ONCE = 20_000
 def put_value(key: str, field: str, value: str, keep_us: int) -> SqlScript[None]:
     """Set one field of a key. It expires after `keep_us`."""
     yield SqlStep("adapter_value_put", [{"key": key, "field": field, "value": value, "keep_us": keep_us}])
-
-
-def mark_claims(marks: Mapping[ClaimKey, Sequence[str]], keep_us: int) -> SqlScript[set[ClaimKey]]:
-    """Give an empty value to the keys of each claim that still holds its job, and return those claims."""
-    claims = [{"job_id": job_id, "epoch": epoch} for job_id, epoch in sorted(marks)]
-    held = {(job_id, epoch) for job_id, epoch in (yield SqlStep("adapter_claim_lock", claims, fetch=True))}
-    keys = sorted({key for claim in held for key in marks[claim]})
-    yield SqlStep("adapter_value_put", [{"key": key, "field": "", "value": "", "keep_us": keep_us} for key in keys])
-    return held
 
 
 def count_fields(keys: Sequence[str], keep_us: int) -> SqlScript[list[int]]:
@@ -105,6 +97,15 @@ class AdapterMethods(StoreMethods):
     def add_value(self, key: str, value: str, keep_us: int) -> bool:
         with self._db.single_write() as tx:
             return tx.run("adapter_value_add", key=key, value=value, keep_us=keep_us) > 0
+
+    @retry_transient
+    def mark_claims(self, claims: Mapping[str, ClaimKey], keep_us: int) -> set[str]:
+        rows = [
+            {"key": key, "job_id": job_id, "epoch": epoch, "keep_us": keep_us}
+            for key, (job_id, epoch) in sorted(claims.items(), key=itemgetter(1))
+        ]
+        with self._db.single_write() as tx:
+            return {key for (key,) in tx.each("adapter_claim_mark", rows)}
 
     @retry_transient
     def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Sequence
+from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
+
+from relet.job.job import ClaimKey
 
 T = TypeVar("T")
 
@@ -21,6 +23,10 @@ class AdapterPort(Protocol):
 
     def add_value(self, key: str, value: str, keep_us: int) -> bool:
         """Store a value in one round trip, unless its key has one, even an expired one. Return whether it was stored."""
+        ...
+
+    def mark_claims(self, claims: Mapping[str, ClaimKey], keep_us: int) -> set[str]:
+        """Give an empty value to each key whose claim still holds its job, in one round trip. Return those keys."""
         ...
 
     def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:

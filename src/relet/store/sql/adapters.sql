@@ -69,10 +69,13 @@ select v.field from relet.adapter_value v where v.key = :key order by v.field li
 update relet.running set percent = :percent, message = :message, progress_at = relet.now_us()
 where job_id = :job_id and epoch = :epoch;
 
--- name: adapter_claim_lock
--- Return a row if the job is still running under this claim, and keep it from being taken back until the commit.
-select r.job_id, r.epoch from relet.running r where r.job_id = :job_id and r.epoch = :epoch
-for update;
+-- name: adapter_claim_mark
+-- Give a key an empty value if the job still runs under this claim. The lock makes a recovery of the job see that value.
+insert into relet.adapter_value (key, field, value, expires_at)
+select :key, '', '', relet.now_us() + :keep_us
+where exists (select 1 from relet.running r where r.job_id = :job_id and r.epoch = :epoch for update)
+on conflict (key, field) do update set expires_at = excluded.expires_at
+returning key;
 
 -- name: adapter_result_erase
 update relet.finished set result = null where job_id = :job_id;

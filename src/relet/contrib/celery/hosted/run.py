@@ -147,7 +147,7 @@ class HostedRun(Run):
             return True
         wait_token = OUTAGE_WAIT_US.set(self.bridge.app.settings.lease_us)
         try:
-            if gate and not gate.enter(self._key, self._core.session_id, needs_record=not self._task.acks_late):
+            if gate and not gate.enter(self._key, needs_record=not self._task.acks_late):
                 return False
             with self._begin_lock:
                 if self._may_still_begin and not self._ctx.cancelled:

@@ -13,7 +13,7 @@ from threading import Lock
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, announce_records, record_starts
 from relet.job.job import ClaimKey
-from relet.runtime.clock import FAR_PAST, MS, SECOND
+from relet.runtime.clock import FAR_PAST, HOUR, MS, SECOND
 
 GROUP_US = 10 * MS
 """As many starts share a commit as can take place in this time. A kill buries the rest of a group without a run."""
@@ -25,7 +25,6 @@ GROUPS_AHEAD = 4
 @dataclass(eq=False)
 class _Start:
     key: ClaimKey
-    session_id: bytes
     needs_record: bool
     may_begin: bool | None = None
 
@@ -37,7 +36,8 @@ class StartGate:
         self._bridge = bridge
         self._expected: set[ClaimKey] = set()
         """The claims whose tasks are on their way into the pool, or wait here."""
-        self._announced_session = b""
+        self._announced = b"", 0
+        """The session that has last announced its records, and the hour in which it did."""
         self._clock = bridge.app._real_clock
         self._lock = Lock()
         self._waiting: dict[ClaimKey, _Start] = {}
@@ -54,19 +54,20 @@ class StartGate:
     def expect(self, key: ClaimKey, session_id: bytes) -> None:
         """Note a new claim. `enter` or `forget` must follow."""
         self._expected.add(key)
-        if session_id != self._announced_session:
-            self._announced_session = session_id
+        announcement = session_id, self._clock.steady() // HOUR
+        if announcement != self._announced:
+            self._announced = announcement
             announce_records(self._bridge, session_id)
 
     def forget(self, key: ClaimKey) -> None:
         self._expected.discard(key)
 
-    def enter(self, key: ClaimKey, session_id: bytes, *, needs_record: bool) -> bool:
+    def enter(self, key: ClaimKey, *, needs_record: bool) -> bool:
         """Wait for this task's turn, and return whether it may begin. It may not if the worker has lost its job.
 
         Raises StoreError.
         """
-        start = self._waiting[key] = _Start(key, session_id, needs_record)
+        start = self._waiting[key] = _Start(key, needs_record)
         try:
             with self._lock:
                 if start.may_begin is None:
@@ -80,8 +81,8 @@ class StartGate:
         self._adapt_group_limit()
         others = (each for each in self._waiting.copy().values() if each is not first and each.may_begin is None)
         group = [first, *islice(others, self._group_limit - 1)]
-        sessions = {each.key: each.session_id for each in group if each.needs_record}
-        recorded = record_starts(self._bridge, sessions) if sessions else ()
+        claims = [each.key for each in group if each.needs_record]
+        recorded = record_starts(self._bridge, claims) if claims else ()
         for each in group:
             each.may_begin = not each.needs_record or each.key in recorded
         self._last_size = len(group)
