@@ -1,5 +1,7 @@
 """Finding the poison job among the jobs that a crashed worker held."""
 
+from random import Random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -76,7 +78,8 @@ def test_only_the_job_with_the_most_worker_crashes_is_marked_as_poison(
 
 @pytest.mark.parametrize(("deaths", "shortest_seconds"), [(2, 30), (3, 120), (4, 480), (5, 1800), (7, 1800)])
 def test_suspects_are_held_back_for_growing_different_and_capped_times(deaths: int, shortest_seconds: int) -> None:
-    delays = {hold_back_us(bytes([number]), deaths) / (shortest_seconds * SECOND) for number in range(100)}
+    rng = Random(1)
+    delays = {hold_back_us(deaths, rng) / (shortest_seconds * SECOND) for _ in range(100)}
 
     assert len(delays) == 100
     assert 1 <= min(delays) < 1.1
@@ -84,4 +87,4 @@ def test_suspects_are_held_back_for_growing_different_and_capped_times(deaths: i
 
 
 def test_first_death_holds_no_job_back() -> None:
-    assert hold_back_us(b"job", 1) == 0
+    assert hold_back_us(1, Random(1)) == 0

@@ -10,13 +10,13 @@ if its count is higher than that of every job that ran beside it. This module do
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
 import msgspec
 
 from relet.job.job import SOLO_SUSPICIONS
+from relet.runtime.clock import Rng
 
 TOO_MANY_SUSPICIONS = SOLO_SUSPICIONS + 6
 """A job fails permanently once this many workers have crashed after claiming it.
@@ -77,7 +77,7 @@ def assign_blame(held: Iterable[HeldJob], now: int) -> Judgement:
     return Judgement(spared, {job.job_id: position * gap for position, job in enumerate(suspects) if position})
 
 
-def hold_back_us(job_id: bytes, suspicions: int) -> int:
+def hold_back_us(suspicions: int, rng: Rng) -> int:
     """Return how long a suspect waits before it runs again in a worker that cannot isolate it, such as Celery's own.
 
     That is 30 to 60 seconds after the second death, four times as long after each further one, and at most an hour. The
@@ -86,5 +86,4 @@ def hold_back_us(job_id: bytes, suspicions: int) -> int:
     if suspicions < SOLO_SUSPICIONS:
         return 0
     shortest_us = min(FIRST_HOLD_BACK_US * 4 ** (suspicions - SOLO_SUSPICIONS), MAX_GAP_US // 2)
-    digest = hashlib.sha256(b"%d %b" % (suspicions, job_id)).digest()
-    return shortest_us + int.from_bytes(digest) % shortest_us
+    return round(shortest_us * (1 + rng.random()))

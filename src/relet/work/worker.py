@@ -130,7 +130,7 @@ class Worker(WorkerContextManager):
                 "run. Remove those settings, or run without burst mode."
             )
         self._burst = burst
-        self._start_room: Callable[[], int] | None = None
+        self.start_room: Callable[[], int] | None = None
         """Returns how many more jobs an adapter could begin soon. The worker claims no more, even with free slots."""
         self._app = app
         self._stats = WorkerRunStats()
@@ -237,7 +237,7 @@ class Worker(WorkerContextManager):
         self._consumer_thread = ConsumerThread(
             Consumer(config, rng), runner, app.open_store, clock, self._connectivity, emit
         )
-        if start_room := self._start_room:
+        if start_room := self.start_room:
             self._consumer_thread.consumer.start_room = lambda: start_room() - self._threads.waiting
         self._heartbeat_thread = HeartbeatThread(
             heartbeat,

@@ -28,6 +28,7 @@ A worker can have more claimed jobs than slots in three cases:
 
 from __future__ import annotations
 
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
@@ -94,8 +95,8 @@ class Consumer:
         self.stopping = False
         self.standby = bool(config.seat)
         """True while this worker is the passive member of an active/standby group, and so must not claim jobs."""
-        self.start_room: Callable[[], int] | None = None
-        """Returns how many more jobs could begin soon, if a free slot alone does not ensure that."""
+        self.start_room: Callable[[], int] = lambda: sys.maxsize
+        """Returns how many more jobs could begin soon, where a free slot alone does not ensure that."""
         self._rng = rng
         self._session_in_doubt = False
         self._ended: deque[Settle] = deque()
@@ -282,7 +283,7 @@ class Consumer:
     def _next_turn(self, now: int) -> Turn | None:
         if self.session_id is None or not (
             self._settle_due(now)
-            or (self._may_claim() and self._claim_due(now) and self._has_start_room())
+            or (self._may_claim() and self._claim_due(now) and self.start_room() > 0)
             or self.updates.due(now, MAX_UPDATE_DELAY_US)
         ):
             return None
@@ -325,9 +326,6 @@ class Consumer:
     def _may_claim(self) -> bool:
         return self._is_claiming() and self._free_slots() > 0
 
-    def _has_start_room(self) -> bool:
-        return self.start_room is None or self.start_room() > 0
-
     def _lendable_slots(self) -> int:
         """Return how many extra jobs a full worker may start, because some of its running jobs are only waiting.
 
@@ -354,9 +352,7 @@ class Consumer:
 
     def _claim_request(self, freed: int, now: int) -> tuple[ClaimRequest | None, LanePlan | None]:
         config = self.config
-        limit = config.claim_size(self._free_slots(), freed)
-        if self.start_room is not None:
-            limit = min(limit, config.claim_size(max(0, self.start_room()), 0))
+        limit = config.claim_size(min(self._free_slots(), self.start_room() - freed), freed)
         if not (limit and self._is_claiming()):
             return None, None
         blocked, tasks = self.breakers.exclude_blocked(self.limits.blocked_queues(now), config.tasks)
@@ -384,7 +380,7 @@ class Consumer:
             times += [self._settle_at()] if self._ended else []
             times += [self.updates.since + MAX_UPDATE_DELAY_US] if self.updates.since is not None else []
             if self._may_claim():
-                room_at = FAR_PAST if self._has_start_room() else now + MAX_SETTLE_DELAY_US
+                room_at = FAR_PAST if self.start_room() > 0 else now + MAX_SETTLE_DELAY_US
                 times += [max(self._claim_at(), room_at), self._next_query_at()]
             times += [at] if (at := self._hand_over_at()) < FAR_FUTURE else []
             times += [self.breakers.report_at()] if self.breakers.has_unreported else []

@@ -27,7 +27,7 @@ from relet.job.job import Claim
 from relet.job.outcome import Concluded, Ended, Outcome
 from relet.job.poison import hold_back_us
 from relet.logs import get_logger
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import SECOND, jitter
 from relet.store.connections.current import RUNNING
 from relet.work.runs.context_backend import RunContextBackend
 
@@ -76,7 +76,7 @@ class HostedRun(Run):
         latest = next((each for each in reversed(self._attempts) if each.outcome != Ended.RELEASE), None)
         if latest is None or latest.outcome != Ended.LOST:  # It has been held back since that death.
             return
-        delay_us = latest.ended_at + hold_back_us(self._claim.job_id, deaths) - self._claim.claimed_at
+        delay_us = latest.ended_at + hold_back_us(deaths, jitter()) - self._claim.claimed_at
         if delay_us > 0:
             reason = f"{deaths} workers have died while they ran it, so it is held back in case it killed them"
             get_logger("relet.celery").warning(

@@ -130,7 +130,7 @@ class ReletStep(bootsteps.StartStopStep):
         app = self._adapter.bridge.app
         weights = {name: app.settings.queues.get(name, 1) for name in sorted(queues)}
         worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
-        worker._start_room = self.gate and self.gate.room
+        worker.start_room = self.gate and self.gate.room
         worker.start()
         self._current = worker
         self._workers = [*(each for each in self._workers if not each.wait(0)), worker]
