@@ -10,18 +10,16 @@ or uses up one of its attempts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from threading import Event, Thread
-from typing import Protocol
 from uuid import UUID
 
-from relet.app.tasks.hooks import Around
 from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
 from relet.formats.duration import Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
-from relet.maintain.declarations import DeclaringApp, declare
+from relet.maintain.declarations import declare
 from relet.maintain.late_jobs import EndLateJobs
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.runner import MaintenanceRunner
@@ -51,8 +49,8 @@ from relet.work.heartbeat import Heartbeat
 from relet.work.heartbeat_thread import HeartbeatThread
 from relet.work.lease_expiry import LeaseExpiry
 from relet.work.maintenance import MaintenanceTaskFactory, WorkerParts, downtime_tracker, maintenance_tasks
-from relet.work.registry import Registry, local_tasks
-from relet.work.relay_thread import RelayApp, relay_threads
+from relet.work.registry import local_tasks
+from relet.work.relay_thread import relay_threads
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.run import RunStop
@@ -66,6 +64,7 @@ from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.task_lookup import adapter_of_task, check_tasks, refuse_while_importing
 from relet.work.watchdog import Watchdog
 from relet.work.webhooks.worker import WebhookWorker
+from relet.work.worker_app import WorkerApp
 
 STOP_US = SECOND
 """The time that runs get to react to a stop request during shutdown, before their jobs are requeued."""
@@ -78,25 +77,6 @@ FLUSH_US = 10 * SECOND
 A quick shutdown (`Worker.stop`) allows a fifth of this time. A job whose result is not saved in time is requeued when
 the worker deregisters.
 """
-
-
-class WorkerApp(DeclaringApp, RelayApp, Protocol):
-    """The parts of an app that a worker uses."""
-
-    @property
-    def tasks(self) -> Registry: ...
-    @property
-    def _hooks(self) -> Around: ...
-    @property
-    def _queues_counting_calls(self) -> Collection[str]: ...
-
-    def open_store(self) -> Store:
-        """Open a new connection to the store."""
-        ...
-
-    def _pin_store(self, worker: object) -> Callable[[], None]:
-        """Keep the app on its store until the returned function is called."""
-        ...
 
 
 class Worker(WorkerContextManager):

@@ -38,6 +38,7 @@ def end_soft_shutdown_when_tasks_have_reported(sender, **_):
         Path("go").touch()
         for child in sender.pool._pool._pool:
             child.outq._reader.poll(None)
+        time.sleep(1)  # Celery hangs if it kills a child in the middle of a report.
 
     sender.controller.wait_for_soft_shutdown = wait_for_reports
 """

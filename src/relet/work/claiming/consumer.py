@@ -66,13 +66,7 @@ from relet.work.claiming.queue_limits import WorkerLimits
 from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US, SettleTimer
 from relet.work.claiming.slot_lending import SlotLending
 from relet.work.claiming.unconfirmed import UnconfirmedClaims
-from relet.work.claiming.update_buffer import NO_UPDATES, UpdateBuffer
-
-MAX_UPDATE_DELAY_US = 200 * MS
-"""The longest time that a job's logs, progress and costs stay buffered.
-
-They wait so that they can be sent with the worker's next transaction, instead of needing one of their own.
-"""
+from relet.work.claiming.update_buffer import MAX_UPDATE_DELAY_US, NO_UPDATES, UpdateBuffer
 
 FIRST_BACKOFF_US = 10 * MS
 MAX_BACKOFF_US = SECOND

@@ -9,9 +9,15 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from relet.job.job import ClaimKey
-from relet.runtime.clock import FAR_FUTURE
+from relet.runtime.clock import FAR_FUTURE, MS
 from relet.store.port.flows import RecordKey, StepRecord, WriteMode
 from relet.store.port.values import JobProgress, JobUpdate, JobUpdates, JobUsage, LimitPause, LogLine, QueuePause
+
+MAX_UPDATE_DELAY_US = 200 * MS
+"""The longest time that a job's logs, progress and costs stay buffered.
+
+They wait so that they can be sent with the worker's next transaction, instead of needing one of their own.
+"""
 
 Line = LogLine | JobUsage
 """A log line or a cost entry of a job. Every one is stored, whereas only the latest progress update is kept."""
