@@ -54,13 +54,14 @@ def test_interrupted_task_runs_again_or_becomes_a_dead_letter(shop, number):
         worker.send_signal(number)
         worker.wait(WAIT_SECONDS)
 
+    # With a recent billiard, the cold shutdown of Celery 5.4 fails the task, as it does on any broker.
+    if celery.VERSION < (5, 5) and (member := shop.job(late.parent[0])).state == "dead":
+        shop.relet.dead.retry(member.id)
+
     with shop.worker():
-        if number == signal.SIGQUIT and celery.VERSION < (5, 5):  # Celery fails the task, as it does on any broker.
-            shop.job(late.parent[0], "dead")
-            shop.relet.dead.retry(shop.job(late.parent[0]).id)
         until(lambda: shop.events().count("waiting late") == 2)
         (shop.path / "late").touch()
-        until(late.successful)
+        until(lambda: shop.celery.AsyncResult(late.id).successful())
         assert value(late) == 3
         with pytest.raises(WorkerLostError, match="acks_late" if celery.VERSION >= (5, 5) else None):
             value(early)
