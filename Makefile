@@ -124,6 +124,7 @@ bench-page: $(COMPLETE)
 
 soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.soak --outage-grace 1m)
 	$(if $(ARGS),,$(BIN)/python -m tests.soak.retention)
 	$(if $(ARGS),,$(BIN)/python -m tests.combinations)
 

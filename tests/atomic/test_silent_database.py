@@ -5,10 +5,13 @@ from contextlib import ExitStack, closing, contextmanager
 
 import psycopg
 import pytest
+from sqlalchemy import text
 
+from relet import App
 from relet.clock import SECOND
 from relet.store.external_tx import outbox
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
+from relet.store.external_tx.run_session import RunSession
 from relet.work import relay_thread
 from tests.atomic.orms import SqlalchemyShop
 from tests.support.proxy import PostgresProxy
@@ -85,3 +88,41 @@ def test_status_leaves_only_one_connection_waiting_for_the_outbox(app, pg_url, m
             app.status()
 
         assert [thread.name for thread in set(threading.enumerate()) - before].count("relet-outbox-count") == 1
+
+
+@pytest.mark.parametrize("is_transaction_lost", [False, True])
+def test_atomic_run_outlasts_an_outage_only_if_its_transaction_does(migrated_pg_url, is_transaction_lost, monkeypatch):
+    """The first run waits like one whose connection leads to a server that is gone."""
+    pids, events, checked, may_end = [], [], threading.Event(), threading.Event()
+    is_open = RunSession.is_open
+    monkeypatch.setattr(RunSession, "is_open", lambda session: (is_open(session), checked.set())[0])
+    with (
+        PostgresProxy(migrated_pg_url) as proxy,
+        App(proxy.url) as app,
+        closing(SqlalchemyShop(app, migrated_pg_url)) as shop,
+        ExitStack() as stack,
+    ):
+
+        @shop.task()
+        def pay() -> None:
+            shop.write("payment")
+            pids.append(shop.db.session.scalar(text("select pg_backend_pid()")))
+            if len(pids) == 1:
+                may_end.wait()
+
+        job = pay.enqueue()
+        settings = {"lease": "3s", "outage_grace": "10m", "cancel_grace": "100ms"}
+        stack.enter_context(app.worker(emit=lambda event, **_: events.append(event), **settings))
+        stack.callback(may_end.set)
+        until(lambda: pids)
+        proxy.refuse()
+        if is_transaction_lost:
+            shop.sql(f"select pg_terminate_backend({pids[0]})")
+        until(lambda: "lease.overdue" in events)
+        proxy.restore()
+        assert checked.wait(WAIT_SECONDS)
+        if not is_transaction_lost:
+            may_end.set()
+
+        job.result(WAIT_SECONDS)
+        assert (len(pids), shop.entries(), job.info().attempts) == (1 + is_transaction_lost, ["payment"], 0)

@@ -1,7 +1,7 @@
 """Soak test: run real processes under faults for minutes or hours, then check the recorded history.
 
 python -m tests.soak [--seconds 60 | --kills N] [--engine sqlite|postgres|both] [--workers 4] [--seed N]
-                     [--keep DIR] [--json] [--tables FILE]
+                     [--outage-grace 1m] [--keep DIR] [--json] [--tables FILE]
 
 tasks.py       async, thread and process tasks, including failing, unique, snoozing and poison ones
 ledger.py      event logs that jobs and producers write outside the store

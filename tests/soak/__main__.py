@@ -30,6 +30,7 @@ def main() -> int:
         default=0,
         help="instead of --seconds, run workers under relet up and kill it this many times",
     )
+    parser.add_argument("--outage-grace", default="0", help="the workers' setting; restarts then outlast the lease")
     parser.add_argument("--json", action="store_true", help="one JSON object a line, per engine")
     add_tables_flag(parser)
     args = parser.parse_args()
@@ -50,7 +51,9 @@ def _soak(engine: str, args: Any, seed: int) -> dict[str, Any]:
         rate = 0.5 if args.kills else 25.0  # with --kills, no worker runs most of the time
         length = f"{args.kills} kills of a supervisor" if args.kills else f"{args.seconds:.0f} s of faults"
         log(f"seed {seed}, {length}, {args.workers} workers, files in {place}")
-        verdict = perform(Soak(engine, args.seconds, args.workers, seed, place, rate, args.kills), log)
+        verdict = perform(
+            Soak(engine, args.seconds, args.workers, seed, place, rate, args.kills, args.outage_grace), log
+        )
     record = {
         "engine": engine,
         "seed": seed,

@@ -116,7 +116,7 @@ class Faults:
             server.kill()
         else:
             server.stop(immediate=how == "immediate")
-        time.sleep(self._rng.uniform(0, 0.8))
+        time.sleep(self._rng.uniform(0, 0.8 if self._crew.outage_grace == "0" else 2 * LEASE_S))
         server.start()
         self.counts["store_restarts"] += 1
 

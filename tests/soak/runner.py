@@ -42,6 +42,7 @@ class Soak:
     """Calls per second of each of the two producers."""
     kills: int = 0
     """If set, run the workers under `relet up` until it has been killed this many times. `seconds` is then ignored."""
+    outage_grace: str = "0"
 
 
 Log = Callable[[str], None]
@@ -74,7 +75,7 @@ def _pool_and_faults(soak: Soak, url: str, server: PostgresServer | None) -> tup
     if soak.kills:
         reign = SupervisedPool(url, soak.place, soak.workers)
         return reign, SupervisorFaults(reign, rng)
-    crew = WorkerPool(url, soak.place, soak.workers)
+    crew = WorkerPool(url, soak.place, soak.workers, soak.outage_grace)
     return crew, Faults(crew, rng, server)
 
 

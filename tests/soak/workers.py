@@ -53,6 +53,7 @@ class WorkerPool:
     url: str
     place: Path
     size: int
+    outage_grace: str = "0"
     members: dict[str, WorkerProcess] = field(default_factory=dict[str, WorkerProcess])
     started: int = 0
     deaths: Counter[str] = field(default_factory=Counter[str])
@@ -94,7 +95,13 @@ class WorkerPool:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=stderr,
-                env=environment(self.url, self.place, RELET_WORKER=name, RELET_LOG_FORMAT="json"),
+                env=environment(
+                    self.url,
+                    self.place,
+                    RELET_WORKER=name,
+                    RELET_LOG_FORMAT="json",
+                    RELET_OUTAGE_GRACE=self.outage_grace,
+                ),
                 start_new_session=True,
             )
         return WorkerProcess(name, process, log)

@@ -25,7 +25,6 @@ from relet.runtime.clock import Clock
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction
-from relet.store.db.call_timer import REPLY_TIMEOUT_US
 from relet.store.external_tx.application import (
     ATOMIC,
     ApplicationDatabase,
@@ -35,15 +34,14 @@ from relet.store.external_tx.application import (
     is_sqlite_locked,
     storable_json,
 )
-from relet.store.external_tx.background import BackgroundConnector
 from relet.store.external_tx.receipts import (
     TABLE,
     Receipt,
     ReceiptHeld,
-    end_own_transaction,
     sign_receipt,
     take_receipt,
 )
+from relet.store.external_tx.run_session import RunSession
 from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
 from relet.store.shared import SharedStore
 
@@ -82,8 +80,8 @@ class ReceiptKey(NamedTuple):
 class AtomicRun(Protocol):
     """The run of a job or a step, which an atomic task's receipt belongs to."""
 
-    end_atomic_transaction: Callable[[], object] | None
-    """Set while the transaction is open, for a worker that abandons the run."""
+    atomic_session: RunSession | None
+    """Set while the transaction is open on PostgreSQL, so that the worker can check or end it."""
 
     @property
     def claim(self) -> Claim: ...
@@ -207,7 +205,7 @@ def call_atomically(
                 database.begin(None).close()
         raise
     finally:
-        run.end_atomic_transaction = None
+        run.atomic_session = None
 
 
 def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any]) -> Any:
@@ -230,7 +228,7 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
         if saved is not None:
             return _repeat(run, decrypted(saved, keys))
         if transaction.sql.vendor == "postgresql" and not transaction.is_nested:
-            run.end_atomic_transaction = functools.partial(_end_transaction, database, receipt, mark)
+            run.atomic_session = RunSession(database, receipt, mark)
         with _entered(app, transaction):
             value = call()
             if isinstance(value, Verdict):
@@ -243,16 +241,6 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
             with _postponed_by_outage(database):
                 transaction.commit(lambda: run.confirm_commit(result))
     return value
-
-
-def _end_transaction(database: ApplicationDatabase, receipt: Receipt, mark: RunMark) -> None:
-    """End the session of an abandoned run from another connection. If that fails, the job's next run tries again."""
-    with (
-        suppress(Exception),
-        closing(BackgroundConnector(database, REPLY_TIMEOUT_US)) as connector,
-        connector.connect() as sql,
-    ):
-        end_own_transaction(sql, receipt, mark)
 
 
 def _report_blocked(app: AtomicApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:

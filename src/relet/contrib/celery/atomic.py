@@ -25,6 +25,7 @@ from relet.introspection.celery import exceptions, registry, serialization
 from relet.job.outcome import Snooze
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import atomic_transaction
+from relet.store.external_tx.run_session import RunSession
 from relet.store.port.run_locks import RunMark
 
 _IGNORED = "null"
@@ -123,7 +124,7 @@ class _Run:
         # Celery's own worker has no such run, and uses the app's settings.
         max_silence_us = getattr(RUNNING.get(None), "host", task.app.relet.settings).max_silence_us
         self.mark = RunMark(claim.job_id, self.receipt_key.idempotency_key, claim.epoch, 0, max_silence_us)
-        self.end_atomic_transaction: Callable[[], object] | None = None
+        self.atomic_session: RunSession | None = None
         self._task = task
 
     def encode_result(self, value: Any) -> str:

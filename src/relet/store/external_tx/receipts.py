@@ -39,9 +39,8 @@ with held as (
 select {what} from held receipt where receipt.key = hashtextextended(:lock, 0)
 """
 _FIND_HOLDER = _HOLDER.format(what="pid")
-_END_HOLDER = _HOLDER.format(what="pg_terminate_backend(pid)") + (
-    "and exists (select from held mark where mark.pid = receipt.pid and mark.key between :first and :last)"
-)
+_WITH_MARK = "and exists (select from held mark where mark.pid = receipt.pid and mark.key between :first and :last)"
+_END_HOLDER = _HOLDER.format(what="pg_terminate_backend(pid)") + _WITH_MARK
 MYSQL_LOCK_TIMEOUT = 1205
 
 
@@ -94,6 +93,12 @@ def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> str | None:
 def end_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> None:
     """From another connection to PostgreSQL, end the session in which this very run has taken the receipt."""
     _end_holder(sql, receipt, key := _own_key(receipt, mark), key)
+
+
+def has_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> bool:
+    """From another connection to PostgreSQL, check that the transaction in which this run took the receipt is open."""
+    key = _own_key(receipt, mark)
+    return bool(sql.rows(_FIND_HOLDER + _WITH_MARK, lock=receipt.id, first=key, last=key))
 
 
 def _own_key(receipt: Receipt, mark: RunMark) -> int:

@@ -24,6 +24,7 @@ from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.db_connection import EventLoopDeadlock
+from relet.store.external_tx.run_session import RunSession
 from relet.store.open import store_location
 from relet.store.port.flows import Recorded
 from relet.store.port.run_locks import RunMark
@@ -132,8 +133,8 @@ class RunContextBackend(ABC):
     While it is open, Relet's own calls inside the task, such as an enqueue, use this connection too (see
     `relet.store.connections.current.Running`).
     """
-    end_atomic_transaction: Callable[[], object] | None = None
-    """Ends the open transaction of an atomic task from another thread, where the database allows that."""
+    atomic_session: RunSession | None = None
+    """The open transaction of an atomic task, if it is on PostgreSQL."""
     has_paused = False
     """True if the task has paused its queue or one of its limits during this run."""
     _connection_wait: ConnectionWait | None = None
@@ -364,7 +365,8 @@ class RunContextBackend(ABC):
 
         That takes a new thread, because the task's thread may keep the connection busy for a long time.
         """
-        if (end := self.end_atomic_transaction if self.effects is None else self.roll_back) is not None:
+        session = self.atomic_session
+        if (end := self.roll_back if self.effects is not None else session and session.end) is not None:
             Thread(target=end, name="relet-undo", daemon=True).start()
 
     def detach_effects(self) -> EffectsTransaction | None:
