@@ -4,6 +4,7 @@ import os
 import signal
 import time
 
+import celery
 import pytest
 
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS
@@ -44,6 +45,7 @@ def end_soft_shutdown_when_tasks_have_reported(sender, **_):
 """
 
 
+@pytest.mark.skipif(celery.VERSION < (5, 5), reason="older versions have no soft shutdown")
 def test_what_a_task_reports_during_a_soft_shutdown_stands(shop):
     shop.extend(ENDS_DURING_SOFT_SHUTDOWN)
     retried, replaced, failed = (shop.celery.send_task("shop.end_by", [way]) for way in ("retry", "replace", "fail"))
@@ -197,6 +199,19 @@ def test_start_is_not_recorded_for_a_job_that_the_worker_has_lost(shop):
         (shop.path / "go").touch()
 
     assert answers == [False, True]
+
+
+def test_gate_makes_room_for_further_claims_as_tasks_begin(shop):
+    gate = StartGate(shop.celery.relet_adapter.bridge)
+    claims = [(bytes(16), epoch) for epoch in range(gate.room())]
+    for claim in claims:
+        gate.expect(claim, bytes(16))
+    assert gate.room() == 0
+
+    assert gate.enter(claims[0], needs_record=False)
+    gate.forget(claims[1])
+
+    assert gate.room() == 2
 
 
 KILLS_ITS_WORKER = """

@@ -122,14 +122,14 @@ class Run(TaskCall):
         self._earlier_starts = self._options.starts(claim.epoch - 1)
         self._is_revived = self._earlier_starts > 0 and not any(claim.counters)
         """Whether an operator has retried the job as a dead letter, which resets its counters."""
-        self._last = LastRun(self._earlier_starts)
+        self._last = LastRun(self._earlier_starts, may_have_sent=self._is_revived)
         if self._earlier_starts and not self._is_revived:
             self._last = read_last_run(bridge, claim.job_id)
         self._interruption = self._find_interruption()
         if self._interruption == Ended.LOST and not self._may_repeat() and self._has_never_begun():
             self._interruption = None
             self._last = replace(self._last, starts=self._earlier_starts)
-        self._may_have_sent = self._last.may_have_sent or self._is_revived or self._interruption is not None
+        self._may_have_sent = self._last.may_have_sent or self._interruption is not None
         self._message = unpack(self._last.retry or claim.args, claim.queue)
         self._is_requeued = False
 
@@ -146,9 +146,10 @@ class Run(TaskCall):
     def _has_never_begun(self) -> bool:
         """Return whether the task has provably begun under none of the claims since its last saved run."""
         claims = self._earlier_starts - self._last.starts
-        if self._last.is_final or not 0 < claims <= len(self._attempts):
+        interrupted = [each for each in self._attempts if each.outcome in _INTERRUPTIONS]
+        if self._last.is_final or not 0 < claims <= len(interrupted):
             return False
-        return never_began(self.bridge, self._attempts[-claims:], self._claim.claimed_at)
+        return never_began(self.bridge, interrupted[-claims:], self._claim.claimed_at)
 
     @cached_property
     def _attempts(self) -> list[AttemptRow]:

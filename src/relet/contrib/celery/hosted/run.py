@@ -79,9 +79,8 @@ class HostedRun(Run):
         delay_us = latest.ended_at + hold_back_us(deaths, jitter()) - self._claim.claimed_at
         if delay_us > 0:
             reason = f"{deaths} workers have died while they ran it, so it is held back in case it killed them"
-            get_logger("relet.celery").warning(
-                "%s[%s] runs again in %d seconds: %s", self._task.name, self._id, delay_us // SECOND, reason
-            )
+            line = f"{self._task.name}[{self._id}] runs again in {delay_us // SECOND} seconds: {reason}"
+            self._loop.post(partial(get_logger("relet.celery").warning, "%s", line))
             raise Concluded(Outcome(Ended.SNOOZE, error=reason, delay_us=delay_us, started=False))
 
     def _may_repeat(self) -> bool:
