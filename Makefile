@@ -19,6 +19,7 @@
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
 #   make bench-everyday   only its tables of everyday and real work (10 min; needs redis-server)   ARGS="--only real-work"
 #   make bench-ratios     the cost of Celery tasks, and of growth (9 min; needs redis-server)   ARGS="--rows get --rounds 5"
+#   make bench-faults     the same faults on Celery with Redis and with Relet (12 min; needs Redis)   ARGS="--faults kill"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make bench-page    one run of all benchmarks in the manual, which it updates (up to an hour; needs redis-server, etcd and node)
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
@@ -37,7 +38,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system test-release check bench bench-peers bench-everyday bench-ratios bench-page soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system test-release check bench bench-peers bench-everyday bench-ratios bench-faults bench-page soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -115,6 +116,9 @@ bench-everyday: $(COMPLETE)
 
 bench-ratios: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.ratios $(ARGS)
+
+bench-faults: $(COMPLETE)
+	$(BIN)/python -m benchmarks.faults $(ARGS)
 
 bench-flow-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.flows $(ARGS)

@@ -1,0 +1,1 @@
+"""Apply the same faults to Celery on Redis and on Relet, and compare what becomes of the tasks."""
