@@ -77,6 +77,14 @@ def test_worker_claims_no_more_jobs_than_can_begin_soon() -> None:
     assert request.limit == 5
 
 
+def test_room_that_shrinks_during_a_decision_does_not_count_as_an_empty_queue() -> None:
+    consumer = make_consumer(slots=100)
+    rooms = [1]
+    consumer.start_room = lambda: rooms.pop() if rooms else 0
+
+    assert expect_turn(consumer, 0).request is not None
+
+
 def test_new_worker_starts_by_requesting_a_small_batch_of_jobs() -> None:
     turn = expect_turn(make_consumer(slots=7), 0)
     assert turn.request is not None

@@ -275,15 +275,16 @@ class Consumer:
         return HandOver(self.session_id, self.lanes.from_start(None, self.limits.blocked_queues(now))[:MAX_LANES])
 
     def _next_turn(self, now: int) -> Turn | None:
+        room = self.start_room()  # Other threads change it, and a claim of no jobs would count as an empty queue.
         if self.session_id is None or not (
             self._settle_due(now)
-            or (self._may_claim() and self._claim_due(now) and self.start_room() > 0)
+            or (self._may_claim() and self._claim_due(now) and room > 0)
             or self.updates.due(now, MAX_UPDATE_DELAY_US)
         ):
             return None
         settles = self._take_ended(now)
         self.limits.unblock_for_settles((one.job_id, one.epoch) for one in settles)
-        request, plan = self._claim_request(len(settles) - self.chunks.count_items(settles), now)
+        request, plan = self._claim_request(len(settles) - self.chunks.count_items(settles), room, now)
         updates = self.updates.take(now - MAX_UPDATE_DELAY_US)
         # There is nothing to save and no queue to claim jobs from, so skip the transaction.
         if request is None and not settles and not updates:
@@ -344,9 +345,9 @@ class Consumer:
             else self._last_turn_at + MAX_SETTLE_DELAY_US
         )
 
-    def _claim_request(self, freed: int, now: int) -> tuple[ClaimRequest | None, LanePlan | None]:
+    def _claim_request(self, freed: int, room: int, now: int) -> tuple[ClaimRequest | None, LanePlan | None]:
         config = self.config
-        limit = config.claim_size(min(self._free_slots(), self.start_room() - freed), freed)
+        limit = config.claim_size(min(self._free_slots(), room - freed), freed)
         if not (limit and self._is_claiming()):
             return None, None
         blocked, tasks = self.breakers.exclude_blocked(self.limits.blocked_queues(now), config.tasks)
