@@ -5,13 +5,11 @@ from contextlib import ExitStack, closing, contextmanager
 
 import psycopg
 import pytest
-from sqlalchemy import text
 
-from relet import App
+from relet.app.tasks import atomic
 from relet.clock import SECOND
-from relet.store.external_tx import outbox
+from relet.store.external_tx import outbox, run_session
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
-from relet.store.external_tx.run_session import RunSession
 from relet.work import relay_thread
 from tests.atomic.orms import SqlalchemyShop
 from tests.support.proxy import PostgresProxy
@@ -90,39 +88,52 @@ def test_status_leaves_only_one_connection_waiting_for_the_outbox(app, pg_url, m
         assert [thread.name for thread in set(threading.enumerate()) - before].count("relet-outbox-count") == 1
 
 
-@pytest.mark.parametrize("is_transaction_lost", [False, True])
-def test_atomic_run_outlasts_an_outage_only_if_its_transaction_does(migrated_pg_url, is_transaction_lost, monkeypatch):
-    """The first run waits like one whose connection leads to a server that is gone."""
-    pids, events, checked, may_end = [], [], threading.Event(), threading.Event()
-    is_open = RunSession.is_open
-    monkeypatch.setattr(RunSession, "is_open", lambda session: (is_open(session), checked.set())[0])
-    with (
-        PostgresProxy(migrated_pg_url) as proxy,
-        App(proxy.url) as app,
-        closing(SqlalchemyShop(app, migrated_pg_url)) as shop,
-        ExitStack() as stack,
-    ):
+@pytest.fixture
+def quick_checks(monkeypatch):
+    monkeypatch.setattr(run_session, "CHECK_US", SECOND // 10)
+    monkeypatch.setattr(atomic, "SESSION_WATCHER", run_session.SessionWatcher())
 
-        @shop.task()
+
+@pytest.mark.usefixtures("quick_checks")
+def test_run_that_waits_for_a_lost_server_runs_again_without_using_an_attempt(orm, app, t, pg_url):
+    with PostgresProxy(pg_url) as proxy, closing(orm(app, proxy.url)) as shop:
+        calls = []
+
+        @shop.task(retry=1)
         def pay() -> None:
+            calls.append(1)
+            if len(calls) < 3:
+                proxy.lose_server()
             shop.write("payment")
-            pids.append(shop.db.session.scalar(text("select pg_backend_pid()")))
-            if len(pids) == 1:
-                may_end.wait()
 
         job = pay.enqueue()
-        settings = {"lease": "3s", "outage_grace": "10m", "cancel_grace": "100ms"}
-        stack.enter_context(app.worker(emit=lambda event, **_: events.append(event), **settings))
-        stack.callback(may_end.set)
-        until(lambda: pids)
-        proxy.refuse()
-        if is_transaction_lost:
-            shop.sql(f"select pg_terminate_backend({pids[0]})")
-        until(lambda: "lease.overdue" in events)
-        proxy.restore()
-        assert checked.wait(WAIT_SECONDS)
-        if not is_transaction_lost:
-            may_end.set()
+        t.run_until_idle(skip_ahead=True)
 
-        job.result(WAIT_SECONDS)
-        assert (len(pids), shop.entries(), job.info().attempts) == (1 + is_transaction_lost, ["payment"], 0)
+        assert (job.state, len(calls), job.info().attempts, shop.entries()) == ("succeeded", 3, 0, ["payment"])
+
+
+@pytest.mark.usefixtures("quick_checks")
+def test_slow_statement_is_left_alone(orm, app, t, pg_url):
+    with closing(orm(app, pg_url)) as shop:
+
+        @shop.task()
+        def report() -> None:
+            shop.execute("select pg_sleep(1)")
+
+        job = report.enqueue()
+        t.run_until_idle()
+
+        assert job.state == "succeeded"
+
+
+def test_only_first_run_loses_its_connection_without_using_an_attempt(orm, app, t, pg_url):
+    with closing(orm(app, pg_url)) as shop:
+
+        @shop.task(retry=1)
+        def pay() -> None:
+            shop.execute("select pg_terminate_backend(pg_backend_pid())")
+
+        job = pay.enqueue()
+        t.run_until_idle(skip_ahead=True)
+
+        assert [attempt.outcome for attempt in job.attempts] == ["snooze", "failure"]

@@ -135,6 +135,11 @@ class PostgresProxy:
         finally:
             released.set()
 
+    def lose_server(self) -> None:
+        """End the sessions of the open connections, whose clients hear nothing more. New connections work."""
+        for connection in self._standing():
+            connection.lose_server()
+
     def restore(self) -> None:
         """Forward again, starting with the buffered data, and remove the traps that have not fired."""
         with self._lock:
@@ -235,7 +240,7 @@ class _Connection:
     def __init__(self, proxy: PostgresProxy, client: socket.socket, server: socket.socket) -> None:
         self._proxy = proxy
         self._client, self._server = client, server
-        self._is_cut = False
+        self._is_cut = self._is_lost = False
         self._lock = threading.Lock()
         self._open_directions = 2
         self._threads = [
@@ -265,6 +270,10 @@ class _Connection:
         for side in (self._client, self._server):
             _quietly(side, socket.SHUT_WR)
 
+    def lose_server(self) -> None:
+        self._is_cut = self._is_lost = True
+        _quietly(self._server, socket.SHUT_RDWR)
+
     def close(self) -> None:
         self._is_cut = True
         for side in (self._client, self._server):
@@ -274,7 +283,8 @@ class _Connection:
         with contextlib.suppress(OSError):
             for batch in _messages(direction, source):
                 self._proxy.await_flow()
-                self._pass_on(batch, sink)
+                if not self._is_lost:
+                    self._pass_on(batch, sink)
         if not self._is_cut:
             _quietly(sink, socket.SHUT_WR)
         with self._lock:

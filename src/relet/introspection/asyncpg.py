@@ -1,4 +1,4 @@
-"""Read the address of an asyncpg connection, for which asyncpg has no public API."""
+"""Read the address and the socket of an asyncpg connection, for which asyncpg has no public API."""
 
 from __future__ import annotations
 
@@ -16,3 +16,7 @@ def connection_address(connection: Any) -> tuple[str, str, str, str, str]:
     params = connection._params
     settings: dict[str, str] = params.server_settings or {}
     return host, str(port), params.database, params.user, settings.get("options", "")
+
+
+def socket_fileno(connection: Any) -> int:
+    return connection._transport.get_extra_info("socket").fileno()

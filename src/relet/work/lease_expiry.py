@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from threading import Thread
 
-from relet.runtime.clock import SECOND, pause
 from relet.runtime.events import ignore
 from relet.work.heartbeat import NOT_RENEWED, Heartbeat
 from relet.work.runs.run import Run
 from relet.work.runs.runner import Runner
 from relet.work.system.task_lookup import adapter_of_task
-
-RETRY_US = 5 * SECOND
 
 
 class LeaseExpiry:
@@ -38,9 +34,7 @@ class LeaseExpiry:
         if not heartbeat.live or session_id is None:
             return None
         if now < deadline:
-            if self._is_overdue:
-                self._is_overdue = False
-                self._check_transactions()
+            self._is_overdue = False
             return deadline
         if heartbeat.must_give_up(now):
             self.fence(session_id, NOT_RENEWED)
@@ -53,24 +47,6 @@ class LeaseExpiry:
             session_id, NOT_RENEWED, spare=lambda run: (is_in_grace and run.begun) or self.is_unrepeatable(run)
         )
         return heartbeat.grace_deadline if is_in_grace else None
-
-    def _check_transactions(self) -> None:
-        """After an outage, requeue each atomic job whose transaction has not survived it.
-
-        Its connection may lead to a server that is gone, and most drivers would wait a quarter of an hour for that.
-        """
-        if runs := [run for run in tuple(self._runner.runs.values()) if run.atomic_session is not None]:
-            Thread(target=self._release_broken_runs, args=(runs,), name="relet-transactions", daemon=True).start()
-
-    def _release_broken_runs(self, runs: list[Run]) -> None:
-        for run in runs:
-            while (session := run.atomic_session) is not None and run.stop is None:
-                if (is_open := session.is_open()) is None:
-                    pause(RETRY_US)
-                elif is_open:
-                    break
-                elif run.atomic_session is session:
-                    self._runner.release(run, "its transaction was lost in an outage")
 
     def is_unrepeatable(self, run: Run) -> bool:
         """Return whether this job is running, and would fail instead of running again if it were stopped."""

@@ -41,7 +41,7 @@ from relet.store.external_tx.receipts import (
     sign_receipt,
     take_receipt,
 )
-from relet.store.external_tx.run_session import RunSession
+from relet.store.external_tx.run_session import SESSION_WATCHER, RunSession
 from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
 from relet.store.shared import SharedStore
 
@@ -81,7 +81,7 @@ class AtomicRun(Protocol):
     """The run of a job or a step, which an atomic task's receipt belongs to."""
 
     atomic_session: RunSession | None
-    """Set while the transaction is open on PostgreSQL, so that the worker can check or end it."""
+    """Set while the transaction is open on PostgreSQL, for a worker that abandons the run."""
 
     @property
     def claim(self) -> Claim: ...
@@ -199,23 +199,20 @@ def call_atomically(
             _report_blocked(app, run, Blocker.SQLITE, 0)
         raise
     except Exception as error:
-        # A task can also lose its own connection, again and again. So use no attempt only if a new one fails too.
+        # Use no attempt if a new connection fails too.
         if database.is_outage(error):
             with _postponed_by_outage(database):
                 database.begin(None).close()
         raise
-    finally:
-        run.atomic_session = None
 
 
 def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any]) -> Any:
     key, job_id, flow_round = run.receipt_key
     receipt = Receipt(key, database.name, job_id.hex(), flow_round, app.clock.now())
     keys = app.settings.keys
-    mark = run.mark
     with _postponed_by_outage(database):
         transaction = database.begin(None)
-    with closing(transaction):
+    with _watched(run, transaction, receipt):
         # Only a test may surround the task with a transaction, because it never commits anyway.
         if in_transaction() or (transaction.is_nested and not app._is_overridden):
             raise Reject(
@@ -224,11 +221,9 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
                 "leave AUTOCOMMIT on."
             )
         with _postponed_by_outage(database, f"Relet could not write to its table {TABLE}. {database.migration_advice}"):
-            saved = take_receipt(transaction.sql, receipt, mark)
+            saved = take_receipt(transaction.sql, receipt, run.mark)
         if saved is not None:
             return _repeat(run, decrypted(saved, keys))
-        if transaction.sql.vendor == "postgresql" and not transaction.is_nested:
-            run.atomic_session = RunSession(database, receipt, mark)
         with _entered(app, transaction):
             value = call()
             if isinstance(value, Verdict):
@@ -241,6 +236,27 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
             with _postponed_by_outage(database):
                 transaction.commit(lambda: run.confirm_commit(result))
     return value
+
+
+@contextmanager
+def _watched(run: AtomicRun, transaction: AtomicTransaction, receipt: Receipt) -> Generator[None]:
+    """Close the transaction at the end. On PostgreSQL, a failover then costs the run neither a long wait nor an attempt."""
+    if transaction.sql.vendor != "postgresql" or transaction.is_nested:
+        with closing(transaction):
+            yield
+        return
+    session = run.atomic_session = RunSession(transaction, receipt, run.mark)
+    with SESSION_WATCHER.watching(session), closing(transaction):
+        try:
+            yield
+        except Exception as error:
+            # A task can also lose its own connection, again and again. So only its first run gets the benefit of the doubt.
+            is_blameless = session.was_disconnected or (run.mark.is_first and session.is_closed)
+            if is_blameless and transaction.database.is_outage(error):
+                raise Snooze(1, f"the connection to the application's database was lost: {describe(error)}") from error
+            raise
+        finally:
+            run.atomic_session = None
 
 
 def _report_blocked(app: AtomicApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:

@@ -55,6 +55,9 @@ class TaskTransaction(AtomicTransaction):
         if ended.nested or ended.parent is None:
             self.binding.tx = self.session
 
+    def driver_connection(self) -> Any:
+        return self.connection.connection.driver_connection
+
     def flush(self) -> None:
         # Listeners may need the scope, such as Flask's application context, that the task has just left.
         if self.scopes is None or self._blocking_session.in_transaction():

@@ -72,6 +72,10 @@ class AtomicTransaction(ABC):
         self.database = database
         self.sql = sql
 
+    def driver_connection(self) -> Any:
+        """Return the driver's connection under the ORM's, or None if this transaction has none of its own."""
+        return None
+
     @abstractmethod
     def flush(self) -> None:
         """Send the changes that the ORM still holds in memory."""

@@ -41,6 +41,8 @@ select {what} from held receipt where receipt.key = hashtextextended(:lock, 0)
 _FIND_HOLDER = _HOLDER.format(what="pid")
 _WITH_MARK = "and exists (select from held mark where mark.pid = receipt.pid and mark.key between :first and :last)"
 _END_HOLDER = _HOLDER.format(what="pg_terminate_backend(pid)") + _WITH_MARK
+_IS_GONE = f"select 1 where not pg_is_in_recovery() and not exists ({_FIND_HOLDER}{_WITH_MARK})"
+"""A pooler may send this query to a standby, which knows nothing of the primary's locks."""
 MYSQL_LOCK_TIMEOUT = 1205
 
 
@@ -95,10 +97,10 @@ def end_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> None:
     _end_holder(sql, receipt, key := _own_key(receipt, mark), key)
 
 
-def has_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> bool:
-    """From another connection to PostgreSQL, check that the transaction in which this run took the receipt is open."""
+def is_transaction_gone(sql: Sql, receipt: Receipt, mark: RunMark) -> bool:
+    """From another connection to PostgreSQL, return whether no open transaction of this very run has the receipt."""
     key = _own_key(receipt, mark)
-    return bool(sql.rows(_FIND_HOLDER + _WITH_MARK, lock=receipt.id, first=key, last=key))
+    return bool(sql.rows(_IS_GONE, lock=receipt.id, first=key, last=key))
 
 
 def _own_key(receipt: Receipt, mark: RunMark) -> int:

@@ -1,37 +1,134 @@
-"""The PostgreSQL session of an atomic run, as another thread of its worker can reach it."""
+"""The PostgreSQL session of an atomic run, as other threads of its process can reach it.
+
+The session uses the application's connection, which usually has no timeout. After a failover, a statement on it would wait
+a quarter of an hour for the server that is gone. A timeout would also end slow statements, and transactions that can
+survive an outage. `SessionWatcher` asks the server instead.
+"""
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
-from typing import NamedTuple
+from threading import Thread
+from typing import Any
 
+from relet.introspection import asyncpg
+from relet.logs import get_logger
+from relet.runtime.clock import SECOND, pause
+from relet.runtime.forksafe import ProcessLock
 from relet.store.db.call_timer import REPLY_TIMEOUT_US
-from relet.store.external_tx.application import ApplicationDatabase, Sql
+from relet.store.external_tx.application import ApplicationDatabase, AtomicTransaction
 from relet.store.external_tx.background import BackgroundConnector
-from relet.store.external_tx.receipts import Receipt, end_own_transaction, has_own_transaction
+from relet.store.external_tx.receipts import Receipt, end_own_transaction, is_transaction_gone
 from relet.store.port.run_locks import RunMark
 
+CHECK_US = 10 * SECOND
+_LIBPQ_ACTIVE = 1
+"""The transaction status of psycopg 2 and 3 while a statement is in progress."""
 
-class RunSession(NamedTuple):
-    """Each method opens a new connection, because the run's own may be busy or silent."""
 
-    database: ApplicationDatabase
-    receipt: Receipt
-    mark: RunMark
+class RunSession:
+    """An open transaction. With a driver other than psycopg and asyncpg, only `end` has an effect."""
+
+    def __init__(self, transaction: AtomicTransaction, receipt: Receipt, mark: RunMark) -> None:
+        self.database = transaction.database
+        self.receipt = receipt
+        self.mark = mark
+        self.is_old = False
+        """Whether the watcher has seen this session before."""
+        self.was_disconnected = False
+        self._transaction = transaction
+        self._driver: Any = transaction.driver_connection()
+        self._is_asyncpg = asyncpg.has_connection_address(self._driver)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a statement of the transaction has not been answered yet. asyncpg tells only whether there may be one."""
+        with suppress(Exception):  # The connection may just have been closed.
+            driver = self._driver
+            is_busy = (
+                driver.is_in_transaction() if self._is_asyncpg else driver.info.transaction_status == _LIBPQ_ACTIVE
+            )
+            return is_busy and not self._transaction.is_committed
+        return False
+
+    @property
+    def is_closed(self) -> bool:
+        return self._driver.is_closed() if self._is_asyncpg else bool(getattr(self._driver, "closed", False))
+
+    def disconnect(self) -> None:
+        """Make the waiting statement fail, as if the server had closed the connection."""
+        self.was_disconnected = True
+        fd = asyncpg.socket_fileno(self._driver) if self._is_asyncpg else self._driver.fileno()
+        with socket.socket(fileno=socket.dup(fd)) as copy:
+            copy.shutdown(socket.SHUT_RDWR)
 
     def end(self) -> None:
-        """End the session. If that fails, the job's next run tries again."""
-        with suppress(Exception), self._connect() as sql:
+        """End the session on the server, from a new connection. If that fails, the job's next run tries again."""
+        connector = BackgroundConnector(self.database, REPLY_TIMEOUT_US)
+        with suppress(Exception), closing(connector), connector.connect() as sql:
             end_own_transaction(sql, self.receipt, self.mark)
 
-    def is_open(self) -> bool | None:
-        """Return whether the server still has the run's transaction, or None if the server cannot be asked."""
-        with suppress(Exception), self._connect() as sql:
-            return has_own_transaction(sql, self.receipt, self.mark)
-        return None
+
+class SessionWatcher:
+    """Disconnects each run that waits for a transaction which the server no longer has.
+
+    Its thread runs only while there are sessions, and connects only if an old one is waiting.
+    """
+
+    def __init__(self) -> None:
+        self._lock = ProcessLock()
+        self._sessions: set[RunSession] = set()
+        self._running_in_pid = 0
 
     @contextmanager
-    def _connect(self) -> Generator[Sql]:
-        with closing(BackgroundConnector(self.database, REPLY_TIMEOUT_US)) as connector, connector.connect() as sql:
-            yield sql
+    def watching(self, session: RunSession) -> Generator[None]:
+        with self._lock.here():
+            if self._running_in_pid != os.getpid():
+                self._sessions = set()  # A forked child must not touch the sockets of its parent.
+                Thread(target=self._serve, name="relet-sessions", daemon=True).start()
+                self._running_in_pid = os.getpid()
+            self._sessions.add(session)
+        try:
+            yield
+        finally:
+            self._sessions.discard(session)
+
+    def _serve(self) -> None:
+        connectors: dict[ApplicationDatabase, BackgroundConnector] = {}
+        pause(CHECK_US)  # Short runs share one thread, although there is often no session between them.
+        while sessions := self._sessions_or_end():
+            waiting = [session for session in sessions if session.is_old and session.is_waiting]
+            for database in {session.database for session in waiting}:
+                connector = connectors.setdefault(database, BackgroundConnector(database, REPLY_TIMEOUT_US))
+                with suppress(Exception):  # The database may still be away.
+                    self._disconnect_lost(connector, [session for session in waiting if session.database is database])
+                    connector.reset_timeout()
+            for session in sessions:
+                session.is_old = True
+            pause(CHECK_US)
+        for connector in connectors.values():
+            connector.close()
+
+    def _sessions_or_end(self) -> set[RunSession]:
+        with self._lock.here():
+            if not (sessions := self._sessions.copy()):
+                self._running_in_pid = 0
+            return sessions
+
+    def _disconnect_lost(self, connector: BackgroundConnector, sessions: list[RunSession]) -> None:
+        with connector.connect() as sql:
+            for session in sessions:
+                is_gone = is_transaction_gone(sql, session.receipt, session.mark)
+                if is_gone and session.is_waiting and session in self._sessions:  # It may have ended meanwhile.
+                    get_logger("relet.atomic").warning(
+                        "the database no longer has the transaction of an atomic task, as after a failover. The task's "
+                        "connection is closed, and its job runs again without using an attempt."
+                    )
+                    session.disconnect()
+
+
+SESSION_WATCHER = SessionWatcher()
+"""The watcher of this process, which may be a worker, one of its children, or a child of Celery's pool."""

@@ -264,10 +264,6 @@ class Runner:
             self._emit_for_run("lease.lost", run)
             run.notify_lost()
 
-    def release(self, run: Run, reason: str) -> None:
-        """Stop a run, and requeue its job without using an attempt."""
-        self.stop(run, RunStop(Ended.RELEASE, reason), self._cancel_grace_us)
-
     def stop_all(self, stop: RunStop, grace_us: int, flags: int = 0) -> None:
         """Stop all running jobs. If `flags`, a bit mask of `Flag` values, is given, stop only the jobs with any of
         those flags.

@@ -113,6 +113,9 @@ class _Transaction(AtomicTransaction):
         if not self.is_nested:
             connection.on_commit(self._on_committed)  # This comes before the task's own hooks.
 
+    def driver_connection(self) -> Any:
+        return self.connection.connection
+
     def flush(self) -> None:
         """Do nothing, because Django holds no changes back."""
 
