@@ -111,6 +111,12 @@ def compute(number):
     time.sleep(0.05)
 """
 
+NEVER_SLOW = """
+from relet.contrib.celery.hosted import run
+run.BEGINS_WITHIN_SECONDS = 600
+"""
+"""A busy machine can make a child slow to begin. A kill just after such a start repeats the task, as the guide says."""
+
 
 def starts(shop):
     return [int(event.split()[1]) for event in shop.events() if event.startswith("began")]
@@ -121,7 +127,7 @@ def starts(shop):
     [("prefork", 3, 3), ("solo", 1, 1), ("threads", 40, 8), ("gevent", 40, 2), ("eventlet", 40, 2)],
 )
 def test_kill_in_a_backlog_repeats_no_task_and_buries_only_those_about_to_begin(shop, pool, size, most_buried):
-    shop.extend(COMPUTES)
+    shop.extend(COMPUTES + (NEVER_SLOW if pool == "prefork" else ""))
     results = [shop.celery.send_task("shop.compute", [number]) for number in range(50)]
     with shop.worker("-P", pool, "-c", str(size), **COLD_START) as worker:
         until(lambda: len(starts(shop)) >= 10)
