@@ -223,10 +223,10 @@ WORKERS = (
         "self._checks_left = 2\n        self.check_at = now",
         "self._checks_left = 0\n        self.check_at = None",
     ),
-    _worker("heartbeat", "if not answer.live or now >= self.deadline:", "if not answer.live:"),
-    _worker("heartbeat", "if self.live and (self._lost or now >= self.deadline):", "if self.live and self._lost:"),
+    _worker("heartbeat", "if is_too_late or not answer.live:", "if not answer.live:"),
+    _worker("heartbeat", "if self.live and (self._lost or self.must_give_up(now)):", "if self.live and self._lost:"),
     _worker("heartbeat", "renewed_at + self.lease_us - self._config.margin_us", "renewed_at + 2 * self.lease_us"),
-    _worker("heartbeat", "return self.live and now - self.accepted_at <= self.lease_us // 2", "return True"),
+    _worker("heartbeat", "if not (self.live and self._is_recent(now)):", "if False:"),
     _worker("heartbeat", "if key not in valid", "if key in valid"),
     _worker("claiming.lanes", "if lowest_first else ranks[:space]", "if False else ranks[:space]"),
 )
