@@ -24,6 +24,9 @@ def client():
     return Celery("client", broker="memory://", backend="relet", set_as_current=False)
 
 results = [client().send_task("shop.add", [n, n]) for n in range(20)]
+with client() as closed:
+    results[0] = closed.send_task("shop.add", [0, 0])
+del closed
 assert [result.state for result in results] == ["PENDING"] * 20
 assert len(opened) == 1, opened
 
@@ -42,7 +45,7 @@ def test_celery_objects_share_a_connection_and_can_be_collected(tmp_path, shared
     with deployed(tmp_path, shared_url, has_loader=module == "celery") as shop:
         shop.folder().python("-c", MANY_OBJECTS.format(module=module))
 
-        assert len(shop.relet.jobs.list()) == 20
+        assert len(shop.relet.jobs.list()) == 21
 
 
 SEPARATE_OBJECTS = """

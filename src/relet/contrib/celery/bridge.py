@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 from uuid import UUID
 
 from relet.app import App
-from relet.contrib.celery.shared_apps import share_app, share_in_child, stop_sharing
+from relet.contrib.celery.shared_apps import note_close, share_app, share_in_child, stop_sharing
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
 from relet.introspection.celery import registered_task
 from relet.job.job import NewJob
@@ -86,8 +86,8 @@ class Bridge:
         return ("app" in vars(self) or app is self.store or app is _project_app()) and self.app is app
 
     def close(self) -> None:
-        """Close the app's connections, unless other code has provided the app. Its next use opens them again."""
-        if "app" in vars(self) and self.app is not self.store and self.app is not _project_app():
+        """Close the app's connections, unless other code has provided or still shares the app."""
+        if "app" in vars(self) and self.app is not self.store and self.app is not _project_app() and note_close(self):
             self.app.close()
 
     def import_native_tasks(self) -> None:

@@ -5,7 +5,7 @@ Some programs, such as Airflow's scheduler, create an object for each task that 
 
 from __future__ import annotations
 
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from relet.app import App
 from relet.app.under_test import is_test_running
@@ -14,6 +14,7 @@ from relet.runtime.forksafe import ProcessLock
 
 _APPS: WeakKeyDictionary[object, App] = WeakKeyDictionary()
 """The app of each user. An app closes its connections when its last user is gone."""
+_CLOSED: WeakSet[object] = WeakSet()
 _LOCK = ProcessLock()
 
 
@@ -31,6 +32,14 @@ def stop_sharing(user: object) -> bool:
     with _LOCK.here():
         app = _APPS.pop(user, None)
         return all(other is not app for other in _APPS.values())
+
+
+def note_close(user: object) -> bool:
+    """Record that a user was closed. Return True if no open user shares its app."""
+    with _LOCK.here():
+        _CLOSED.add(user)
+        app = _APPS.get(user)
+        return all(other in _CLOSED for other, shared in _APPS.items() if shared is app)
 
 
 def share_in_child(user: object, app: App) -> None:
