@@ -127,7 +127,7 @@ def test_worker_opens_more_than_two_connections_only_while_it_needs_them(idler: 
     assert idler.proxy.open_connections() == 3
 
     for _ in range(2):
-        for effects in [worker._effect_connections.begin(worker.status().session_id) for _ in range(6)]:
+        for effects in [worker._effect_connections.begin(worker.status().session_id, None) for _ in range(6)]:
             effects.roll_back()
     assert idler.proxy.open_connections() == 9
 

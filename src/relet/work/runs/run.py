@@ -144,7 +144,8 @@ class Run(RunContextBackend):
         return self._start_limits.outcome_if_exceeded(self.claim)
 
     def _outcome_if_limits_missing(self) -> Outcome | None:
-        has_limits = self.registered.spec.limits or self.claim.task in self.task.app._operator_limits
+        spec = self.registered.spec
+        has_limits = spec.limits or (spec.is_adapted and self.claim.task in self.task.app._operator_limits)
         return outcome_if_limits_missing(self.task, self.claim, self.options) if has_limits else None
 
     @property
