@@ -108,7 +108,7 @@ def test_every_admin_operation_is_offered_as_an_mcp_tool_with_a_valid_name_and_s
 
 @pytest.mark.slow
 def test_mcp_client_can_find_explain_and_retry_a_dead_job_over_stdio(app: App, tmp_path: Path):
-    from mcp import StdioServerParameters
+    from mcp import StdioServerParameters, stdio_client
 
     job = app.enqueue_by_name("mail.send", {"to": "bad"})
     work_off(app)
@@ -116,7 +116,9 @@ def test_mcp_client_can_find_explain_and_retry_a_dead_job_over_stdio(app: App, t
         f"from relet import App\nprint('hello', end='', flush=True)\napp = App({app.url!r})"
     )
     args = ["-m", "relet", "mcp", "-A", "noisy", "--role", "operator"]
-    program, named = StdioServerParameters(command=sys.executable, args=args, cwd=tmp_path), {"id": str(job.id)}
+    # The default of `errlog` is the stream from when the SDK was imported, which an earlier test may have captured.
+    program = stdio_client(StdioServerParameters(command=sys.executable, args=args, cwd=tmp_path), errlog=sys.stderr)
+    named = {"id": str(job.id)}
     _, dead, why, _ = use(program, ("dead_list", {}), ("jobs_why", named), ("dead_retry", named), mode="legacy")
     assert str(job.id) in json.dumps(dead)
     assert "no mailbox" in json.dumps(why)
