@@ -8,7 +8,6 @@ survive an outage. `SessionWatcher` asks the server instead.
 from __future__ import annotations
 
 import os
-import socket
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
 from threading import Thread
@@ -60,6 +59,8 @@ class RunSession:
 
     def disconnect(self) -> None:
         """Make the waiting statement fail, as if the server had closed the connection."""
+        import socket  # It is slow to import, and only workers need it.
+
         self.was_disconnected = True
         fd = asyncpg.socket_fileno(self._driver) if self._is_asyncpg else self._driver.fileno()
         with socket.socket(fileno=socket.dup(fd)) as copy:
