@@ -38,6 +38,7 @@ from relet.work.claiming.actions import (
     HandOver,
     ListClaims,
     Probe,
+    ReportGathering,
     ReportOutcomes,
     ReturnItems,
     Sleep,
@@ -423,7 +424,7 @@ class ConsumerThread:
                     self.consumer.breakers.report_succeeded(store.report_outcomes(reports), self._clock.steady())
                 case ClaimAwaited(session_id, job_ids):
                     self._claim_awaited(store, session_id, job_ids)
-                case FillChunk() | CountCall() | CheckPauses():
+                case FillChunk() | CountCall() | CheckPauses() | ReportGathering():
                     self._call_for_chunks(store, action)
                 case Probe() as probe:
                     probed = store.claim_probe(probe.session_id, probe.request, probe.breakers)
@@ -471,6 +472,8 @@ class ConsumerThread:
                 self.consumer.notify_work()  # The reservations that the chunk gave back may let other jobs start.
             case CheckPauses():
                 self.consumer.chunks.record_pauses(store.paused_queues(), self._clock.steady())
+            case ReportGathering(session_id, sizes):
+                store.set_session_gathering(session_id, sizes)
 
     def _start_claims(self, session_id: bytes, claims: list[Claim]) -> None:
         if claims:

@@ -58,3 +58,19 @@ def test_concurrency_limit_holds_when_another_job_is_enqueued_concurrently(
             break
         assert len(scene.worker.claim()) == 1, f"before statement {place}"
     assert place > 2
+
+
+@pytest.mark.slow
+def test_single_enqueue_and_a_larger_call_agree_on_the_owner_of_an_idempotency_key(scene: OneSlot):
+    scene.again()
+    stepper = Stepper(scene.mine)
+    for place in count():
+        single, other = (new(idempotency_key=str(place)) for _ in range(2))
+        enqueue = Interruption(place, scene.theirs, lambda store, job=single: store.enqueue([job]))
+        results = interleave(
+            scene.bed, stepper, scene.mine, lambda store, job=other: store.enqueue([job, new()]), [enqueue]
+        )
+        if results is None:
+            break
+        assert len({single.id, other.id} & {claim.job_id for claim in scene.worker.claim()}) == 1
+    assert place > 2

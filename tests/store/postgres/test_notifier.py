@@ -7,10 +7,11 @@ from itertools import groupby
 import psycopg
 import pytest
 
-from relet.clock import ManualClock
+from relet.clock import ManualClock, SystemClock
 from relet.job.job import After
 from relet.job.outcome import Ended
 from relet.rules.limits.limits import QueueRule
+from relet.store.external_tx.transactions import Transactions
 from relet.store.port.notifier import Notifier
 from relet.store.port.values import Lane, Notification
 from relet.store.postgres.notifier import BUSY_US, FLOOD_GAP_US, IDLE_GAP_US, MAX_EMPTY_POLLS, POLLING_US, SleepState
@@ -160,6 +161,90 @@ def test_each_of_a_few_jobs_wakes_another_worker(open_store: Open):
     put(open_store(), *news(3))
 
     assert sum(NOW in told for told in received(*sleepers)) == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("route", ["app.transaction()", "tx="])
+def test_jobs_of_one_transaction_wake_one_worker_each_until_they_are_many(
+    open_store: Open, url: str, raw: Raw, route: str
+):
+    sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(8)]
+    producer, writer = open_store(), Transactions(url, SystemClock(), open_store)
+
+    def woken_by(jobs: int) -> int:
+        if route == "tx=":
+            with raw.transaction():
+                for job in news(jobs):
+                    writer.enqueue(raw, [job])
+        else:
+            transaction = producer.begin()
+            for job in news(jobs):
+                transaction.store.enqueue([job])
+            transaction.commit()
+        return sum(bool(told - {BACKUP}) for told in received(*sleepers))
+
+    assert [woken_by(jobs) for jobs in (3, 6, 7, 1)] == [3, 6, 8, 1]
+
+
+def test_job_wakes_a_worker_after_the_earlier_jobs_of_its_transaction_were_rolled_back(
+    open_store: Open, url: str, raw: Raw
+):
+    sleeper, writer = Sleeper(open_store()), Transactions(url, SystemClock(), open_store)
+
+    with raw.transaction():
+        with raw.transaction(force_rollback=True):
+            writer.enqueue(raw, news(10))
+        writer.enqueue(raw, news(1))
+
+    assert received(sleeper) == [{NOW}]
+
+
+@pytest.mark.slow
+def test_items_of_up_to_one_chunk_wake_the_worker_that_is_gathering_them(open_store: Open):
+    gatherer, *others = (Sleeper(open_store(), name=f"w{n}", tasks=("t", "other")) for n in range(3))
+    producer = open_store()
+    put_new(producer)
+    assert len(gatherer.claim()) == 1
+    gatherer.store.set_session_gathering(gatherer.id, {"t": 20})
+    received(gatherer, *others)
+
+    def woken_by(jobs: int, task: str = "t") -> tuple[bool, int]:
+        put(producer, *news(jobs, task=task))
+        first, *rest = (bool(told - {BACKUP}) for told in received(gatherer, *others))
+        return first, sum(rest)
+
+    assert [woken_by(jobs) for jobs in (1, 3, 20, 21)] == [(True, 0), (True, 0), (True, 0), (True, 2)]
+    assert woken_by(1, "other") == (False, 1)
+    gatherer.store.set_session_gathering(gatherer.id, {})
+    assert woken_by(1) == (False, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", ["current", "0.4"])
+def test_hand_over_of_several_jobs_wakes_several_workers(open_store: Open, raw: Raw, release: str):
+    full = Worker(open_store())
+    sleepers = [Sleeper(open_store(), name=f"w{n}") for n in range(4)]
+    put(full.store, *news(3))
+    received(*sleepers)
+
+    if release == "current":
+        full.store.hand_over(full.id, [Lane("default", -1)])
+    else:
+        raw.execute("select count(relet.ring_for(queue, rank, task, needs, '{}')) from relet.ready")
+
+    assert sum(NOW in told for told in received(*sleepers)) == 3
+
+
+@pytest.mark.slow
+def test_live_worker_is_woken_among_many_that_were_killed(open_store: Open):
+    producer = open_store()
+    for n in range(30):
+        producer.set_session_waiting(Worker(producer, f"killed{n}").id, True)
+    sleeper = Sleeper(open_store())
+
+    put_new(producer)
+
+    assert received(sleeper) == [{NOW}]
 
 
 def test_notification_names_the_queue_and_priority_of_each_job(open_store: Open):

@@ -59,6 +59,7 @@ def repetitions(store: PostgresStore) -> dict[str, Callable[[], object]]:
         **{f"the same id, {way}": lambda job=job: put(store, job) for way, job in keyed.items()},
         "the same id, rerun": lambda: put(store, rerun),
         "a taken key": lambda: put(store, new(unique="existing")),
+        "a job's idempotency key": lambda: put(store, new(idempotency_key="k")),
         "cancel": lambda: store.cancel(doomed, "", "ann", 0),
         "resume a queue": lambda: store.resume_queue("default"),
         "put a schedule": lambda: store.put_schedule(nightly, "ann"),

@@ -130,3 +130,21 @@ def test_only_a_claim_that_finds_a_job_waits_for_the_disk(store: PostgresStore, 
         tx.together([(statement, statement.values(params))])
 
         assert tx.connection.execute(b"show synchronous_commit").fetchone() == (commit_mode,)
+
+
+def test_enqueue_with_an_idempotency_key_takes_one_round_trip(worker: Worker, proxy: PostgresProxy):
+    def enqueue(**fields: Any) -> tuple[bool, int]:
+        proxy.forget()
+        (answer,) = worker.store.enqueue([new(**fields)])
+        return answer.created, proxy.traffic()[0]
+
+    worker.store.declare_limits({"api": QueueRule(1)}, "test")
+    enqueue(idempotency_key="prepares the statement")
+    kinds = {
+        "plain": {},
+        "delayed": {"delay_us": 10**9},
+        "unique": {"unique": "k"},
+        "limited": {"options": Options(gates=(("api", "", 1),))},
+    }
+    for kind, fields in kinds.items():
+        assert [enqueue(idempotency_key=kind, **fields) for _ in range(2)] == [(True, 1), (False, 1)], kind

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.errors import UsageError
@@ -150,3 +151,27 @@ def test_repeating_a_job_id_creates_no_second_job(routes: Routes, options: dict[
     first, second = check_agreement(routes, [call, call])
 
     assert second == first
+
+
+def once(number: int, key: str, **fields: Any) -> Enqueue:
+    return Enqueue((replace(job(number, **fields), idempotency_key=key),))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("steps", "owner"),
+    [
+        pytest.param([once(1, "p"), once(2, "p")], "#1", id="repeat"),
+        pytest.param([once(1, "p"), once(1, "p")], "#1", id="lost reply"),
+        pytest.param([once(1, "p"), CloseQueue("default"), once(2, "p")], "#1", id="repeat into a closed queue"),
+        pytest.param([CloseQueue("closable"), once(1, "p", queue="closable"), once(2, "p")], "#2", id="refused first"),
+        pytest.param([Enqueue((job(1, unique="k"),)), once(2, "p", unique="k"), once(3, "p")], "#1", id="duplicate"),
+        pytest.param([once(1, "p", queue="tenants"), once(2, "p")], "#1", id="shared queue"),
+        pytest.param([once(1, "p", gates=((LIMIT, "", 1),)), once(2, "p")], "#1", id="limit"),
+    ],
+)
+def test_idempotency_key_of_a_single_job_leads_to_the_job_that_was_kept(routes: Routes, steps: list[Step], owner: str):
+    last = check_agreement(routes, [*START, *steps])[-1]
+
+    assert last["idempotency_key"] == [(owner, "p")]
+    assert last["answer"][0][0] == owner

@@ -3,8 +3,9 @@
 from msgspec.structs import replace
 
 from relet.clock import MS, SECOND
+from relet.job.chunk import ChunkSpec
 from relet.store.port.values import Notification
-from relet.work.claiming.actions import FetchLanes, HandOver, Sleep, Turn
+from relet.work.claiming.actions import FetchLanes, HandOver, ReportGathering, Sleep, StartChunks, Turn
 from relet.work.claiming.consumer import Consumer
 from relet.work.claiming.poll_timer import BACKUP_DELAY_US, HAND_OVER_US, NOTIFIED_HAND_OVER_US
 from tests.work.claiming.test_consumer import SESSION, expect_sleep, expect_turn, make_consumer
@@ -48,6 +49,20 @@ def test_backup_looks_once_for_all_the_jobs_that_arrive_during_its_delay():
     reply(consumer, expect_turn(consumer, now), now)
 
     assert expect_sleep(consumer, now).until > now + BACKUP_DELAY_US
+
+
+def test_worker_reports_a_gathering_chunk_once_and_withdraws_it_when_it_starts():
+    consumer = asleep(chunks={"t": ChunkSpec(print, 100, 20 * MS)})
+    reports = []
+    for n in (1, 2):
+        consumer.handle_notification(Notification(LANE), 0)
+        reply(consumer, expect_turn(consumer, 0), 0, claim(n))
+        reports.append(consumer.next(0))
+
+    assert reports[0] == ReportGathering(SESSION, {"t": 100})
+    assert isinstance(reports[1], Sleep)
+    assert isinstance(consumer.next(20 * MS), StartChunks)
+    assert consumer.next(20 * MS) == ReportGathering(SESSION, {})
 
 
 def test_full_worker_hands_over_once():

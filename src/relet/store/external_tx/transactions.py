@@ -186,7 +186,7 @@ class Transactions:
             sql, rows = self._prepared(statement)
             # Let the short statement that enqueues a single job finish, even if the async task is cancelled.
             # A single-job enqueue has no savepoint, so interrupting it could abort the caller's whole transaction.
-            if statement.name == "enqueue_single":
+            if statement.name in ("enqueue_single", "enqueue_single_once"):
                 return normalize_rows(await await_despite_cancellation(external.execute(sql, rows[0])))
             if statement.fetch:
                 return [result_row for row in rows for result_row in normalize_rows(await external.execute(sql, row))]

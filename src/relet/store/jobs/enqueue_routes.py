@@ -24,7 +24,7 @@ class Route(StrEnum):
     ORDERED = auto()
     """One INSERT on PostgreSQL, for due jobs that differ from plain ones only by having an order key."""
     SINGLE = auto()
-    """The SQL function `enqueue_single` on PostgreSQL, for one job that may have a unique key and limits."""
+    """The SQL function `enqueue_single` on PostgreSQL, for one job that may have both kinds of key, and limits."""
     BULK = auto()
     """A few statements for any number of jobs on PostgreSQL, with any feature except changing a duplicate."""
     KEYLESS = auto()
@@ -53,8 +53,7 @@ _ROUTE_BY_ONLY_FEATURE = {0: Route.PLAIN, int(Flag.FAIR): Route.TENANTS, int(Fla
 
 def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: frozenset[Route]) -> Route:
     """Return the best of the `offered` routes that can write this call, or else the general route."""
-    if any(job.idempotency_key for job in jobs):
-        return Route.GENERAL
+    is_idempotent = any(job.idempotency_key for job in jobs)
     flag_sets = {job.flags for job in jobs}
     features = 0
     for flags in flag_sets:
@@ -63,12 +62,12 @@ def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: f
     if len(flag_sets) == 1 and not (batches or has_parents):
         is_single = len(jobs) == 1 and not features & ~(_UNIQUE | _GATED) and jobs[0].options.flow is None
         # For a job without features, the plain INSERT is cheaper than the SQL function.
-        if is_single and Route.SINGLE in offered and (features or Route.PLAIN not in offered):
+        if is_single and Route.SINGLE in offered and (features or is_idempotent or Route.PLAIN not in offered):
             return Route.SINGLE
         route = _ROUTE_BY_ONLY_FEATURE.get(features)
-        if route is not None and route in offered and (route is Route.PLAIN or _are_due(jobs)):
+        if route is not None and route in offered and not is_idempotent and (route is Route.PLAIN or _are_due(jobs)):
             return route
-    if features & _UNIQUE and not only_drops_duplicates(jobs):
+    if is_idempotent or (features & _UNIQUE and not only_drops_duplicates(jobs)):
         return Route.GENERAL
     if Route.BULK in offered:
         return Route.BULK

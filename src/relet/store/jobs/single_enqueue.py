@@ -44,7 +44,10 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
         "admit": int(not external),
         "hold": int(hold_notifications),
     }
-    rows = yield SqlStep("enqueue_single", [params], fetch=True)
+    if job.idempotency_key is None:
+        rows = yield SqlStep("enqueue_single", [params], fetch=True)
+    else:
+        rows = yield SqlStep("enqueue_single_once", [params | {"idempotency_key": job.idempotency_key}], fetch=True)
     if not rows:
         return SingleResult(None)
     ((outcome, holder, holder_options, notifications),) = rows
@@ -52,7 +55,7 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
         return SingleResult(Enqueued(job.id, True), notifications)
     if outcome == "unresolved":
         return SingleResult(NeedsResolving(job.id, True))
-    if outcome == "duplicate" and is_plain_duplicate(job, options_of(holder_options)):
+    if outcome == "repeat" or (outcome == "duplicate" and is_plain_duplicate(job, options_of(holder_options))):
         return SingleResult(Enqueued(holder, False))
     return SingleResult(None, was_cancelled=outcome == "cancelled")
 

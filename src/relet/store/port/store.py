@@ -287,6 +287,10 @@ class Store(
         """
         ...
 
+    def set_session_gathering(self, session_id: bytes, sizes: Mapping[str, int]) -> None:
+        """Record the sizes of the chunks that a worker is gathering, so that their items wake it. Never raises."""
+        ...
+
     def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:
         """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends.
 

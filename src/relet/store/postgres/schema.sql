@@ -271,7 +271,8 @@ create table relet.session (
     loaded_at bigint,                   -- The start of the process's first session.
     timeouts text,                      -- A JSON object by task name. Null for older workers.
     task_hashes bigint[],               -- The hashes of `tasks`. Null once the session has ended.
-    outlasts_lease integer not null default 0 -- 1 if its jobs may go on past its lease in an outage.
+    outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
+    gathering text                      -- The sizes of the chunks that it is gathering, as a JSON object by task name.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
@@ -1698,115 +1699,148 @@ exception
         outcome := 'declined';
 end $$;
 
+-- Enqueue one job that has an idempotency key, as `enqueue_single` does. There is one more `outcome`:
+--
+--   repeat      The job `holder` has the idempotency key. Nothing is written.
+--
+-- The key is kept only if the job is written, so a duplicate of a unique key is declined.
+create function relet.enqueue_single_once(
+    new_key text, new_id uuid, task text, queue text, priority bigint, args text, options text, needs text, trace text,
+    flags bigint, run_at bigint, delay_us bigint, unique_key text, limits jsonb, head_start_us bigint, admit boolean,
+    hold boolean, out outcome text, out holder uuid, out holder_options text, out notifications text)
+language plpgsql set lock_timeout = 200 set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_generic_plan as $$
+begin
+    insert into relet.idempotency_key (key, job_id) values (new_key, new_id) on conflict do nothing;
+    if not found then
+        select k.job_id into strict holder from relet.idempotency_key k where k.key = new_key and k.job_id <> new_id;
+        -- Make the commit wait for the synchronous standby, which may not have the holder yet.
+        perform pg_logical_emit_message(true, 'relet', '') where current_setting('synchronous_standby_names') <> '';
+        outcome := 'repeat';
+        return;
+    end if;
+    select e.outcome, e.notifications into outcome, notifications
+    from relet.enqueue_single(new_id, task, queue, priority, args, options, needs, trace, flags, run_at, delay_us,
+                              unique_key, limits, head_start_us, admit, hold) e;
+    if outcome not in ('created', 'unresolved') then
+        raise 'The key is rolled back.';
+    end if;
+exception
+    when query_canceled then
+        outcome := 'cancelled';
+    when others then
+        outcome := case outcome when 'cancelled' then outcome else 'declined' end;
+end $$;
+
 
 -- ---------------------------------------------------------------------------------------------------------------------
 -- 18. Waking workers
 -- ---------------------------------------------------------------------------------------------------------------------
 
--- Returns the first few sleeping workers that can run a job, in an order that `seed` shuffles. The workers in `last`
--- come after all others, and `only_idle` leaves out those that run a job. `is_sure` is true if the worker listens on
--- its own channel and can take the job at once.
+-- Wakes a worker for one ready job, by naming the job's lane on the worker's own channel. The order of preference is:
+--
+--   1. A worker that is gathering a chunk of the job's task.
+--   2. A worker that this transaction has not woken yet. The setting `relet_wake.woken` lists the others.
+--   3. A worker that runs no job. These keep their order for ten seconds, because a job is cheaper in a worker that has
+--      just had one. Among workers that run jobs, the choice is random.
+--
+-- A second worker is notified as the backup, and looks for the job a moment later, in case the first is frozen or its
+-- host is lost. Backups follow only the lasting order, so that one of them can look once for many jobs.
 --
 -- A worker holds an advisory lock while it listens on its own channel, so the lock disappears with a killed process.
--- One expression tries the lock and releases it, so that no cancellation can come in between.
-create function relet.sleepers_for(job_queue text, job_task text, job_needs text, seed bigint, last uuid[],
-                                   only_idle boolean)
-    returns table (id uuid, is_sure boolean, sleepers bigint) language sql stable as $$
-    select s.id,
-           case when s.tier > 0 or not s.offers::jsonb @> coalesce(job_needs, '[]')::jsonb then false
-                when pg_try_advisory_lock_shared(1919249510, uuid_hash(s.id))
-                then not pg_advisory_unlock_shared(1919249510, uuid_hash(s.id))
-                else true end,
-           s.sleepers
-    from (select s.id, s.queues, s.task_hashes, s.offers, s.tier, count(*) over () as sleepers from relet.session s
-          where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
-          order by s.id = any(last), uuid_hash_extended(s.id, seed)
-          -- The offset keeps the costly conditions outside, where they are checked only until enough workers are found.
-          offset 0) s
-    where case when s.queues = '[]' or s.queues::jsonb ?| array[job_queue, '*']
-               then hashtextextended(job_task collate "C", 0) = any(s.task_hashes) end
-      and (not only_idle or s.sleepers = 1
-           or (select true from relet.running r where r.session_id = s.id limit 1) is null)
-    limit 3
-$$;
+-- One expression tries the lock and releases it, so that no cancellation can come in between. A worker without the
+-- lock, or one that may not take the job, is woken on the common channel, and the search goes on. That includes remote
+-- workers and those of older versions.
+create function relet.wake_for(job_queue text, job_rank bigint, job_task text, job_needs text) returns void
+language plpgsql set plan_cache_mode = force_generic_plan as $$
+declare
+    woken uuid[] := coalesce(nullif(current_setting('relet_wake.woken', true), ''), '{}');
+    chosen uuid;
+    unsure uuid[] := '{}';
+    has_others boolean;
+    -- A cursor and the offset keep the costly conditions from being checked for more workers than necessary.
+    relet_sleepers no scroll cursor for
+        select s.id, s.sleepers,
+               case when s.tier > 0 or job_needs is not null and not s.offers::jsonb @> job_needs::jsonb then false
+                    when pg_try_advisory_lock_shared(1919249510, uuid_hash(s.id))
+                    then not pg_advisory_unlock_shared(1919249510, uuid_hash(s.id))
+                    else true end as is_sure
+        from (select s.id, s.queues, s.task_hashes, s.offers, s.tier, count(*) over () as sleepers from relet.session s
+              where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+                and s.id is distinct from chosen
+              order by case when chosen is not null or count(*) over () = 1 or s.gathering::jsonb ? job_task then -1
+                            when s.id = any(woken) then 2 + random()
+                            else coalesce((select 1 + random() from relet.running r where r.session_id = s.id limit 1), 0) end,
+                       uuid_hash_extended(s.id, relet.now_us() / 10000000)
+              offset 0) s
+        where case when s.queues = '[]' or s.queues::jsonb ?| array[job_queue, '*']
+                   then hashtextextended(job_task collate "C", 0) = any(s.task_hashes) end;
+    role text;
+begin
+    foreach role in array array['now ', 'backup '] loop
+        has_others := false;
+        for sleeper in relet_sleepers loop
+            if sleeper.is_sure then
+                perform relet.wake('relet_' || replace(sleeper.id::text, '-', ''), role || job_rank || ' ' || job_queue);
+                chosen := coalesce(chosen, sleeper.id);
+                has_others := sleeper.sleepers > 1;
+                exit;
+            elsif cardinality(unsure) < 6 and sleeper.id <> all(unsure) then
+                unsure := unsure || sleeper.id;
+            end if;
+        end loop;
+        exit when not has_others;
+    end loop;
+    if unsure <> '{}' then
+        perform relet.wake('relet_' || (select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
+                                        where c.oid = 'relet.session'::regclass), replace(array_to_string(unsure, ' '), '-', ''));
+    end if;
+    woken := set_config('relet_wake.woken', array_remove(woken || unsure || chosen, null)::text, true);
+end $$;
 
--- Wakes a worker for one ready job, if possible one that is not in `woken`. Returns `woken` with that worker added.
---
--- The worker is notified on its own channel with the job's lane. Workers that run no job go first, in an order that
--- lasts ten seconds, because a job is cheaper in a worker that has just had one. If all run jobs, the choice is random.
---
--- A second worker is notified as its backup, and looks for the job a moment later, in case the first is frozen or its
--- host is lost. The backup follows the lasting order too, so that it can look once for many jobs.
---
--- A worker that may not take the job is woken too, on the common channel, but a few more are then woken with it.
--- That includes remote workers and those of older versions.
+-- Workers of version 0.4 call this when they hand jobs over.
 create function relet.ring_for(job_queue text, job_rank bigint, job_task text, job_needs text, woken uuid[])
     returns uuid[] language plpgsql as $$
-declare
-    lasting_seed bigint := relet.now_us() / 10000000;
-    seed bigint;
-    only_idle boolean;
-    sleeper record;
-    chosen uuid;
-    unsure text;
-    has_others boolean := false;
 begin
-    foreach only_idle in array array[true, false] loop
-        seed := case when only_idle then lasting_seed else (random() * 1e9)::bigint end;
-        for sleeper in select * from relet.sleepers_for(job_queue, job_task, job_needs, seed, woken, only_idle) loop
-            exit when only_idle and sleeper.id = any(woken);
-            continue when strpos(unsure, sleeper.id::text) > 0;
-            woken := woken || sleeper.id;
-            if sleeper.is_sure then
-                chosen := sleeper.id;
-                has_others := sleeper.sleepers > 1;
-                perform relet.wake('relet_' || replace(chosen::text, '-', ''), 'now ' || job_rank || ' ' || job_queue);
-                exit;
-            end if;
-            unsure := concat_ws(' ', unsure, sleeper.id);
-        end loop;
-        exit when chosen is not null;
-    end loop;
-    if has_others then
-        for sleeper in
-            select * from relet.sleepers_for(job_queue, job_task, job_needs, lasting_seed, array[chosen], false)
-        loop
-            exit when sleeper.id = chosen;
-            if sleeper.is_sure then
-                perform relet.wake('relet_' || replace(sleeper.id::text, '-', ''), 'backup ' || job_rank || ' ' || job_queue);
-                exit;
-            end if;
-            unsure := concat_ws(' ', unsure, sleeper.id);
-        end loop;
-    end if;
-    if unsure is not null then
-        perform relet.wake('relet_' || (select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
-                                        where c.oid = 'relet.session'::regclass), replace(unsure, '-', ''));
-    end if;
+    perform relet.wake_for(job_queue, job_rank, job_task, job_needs);
     return woken;
 end $$;
 
--- Wakes sleeping workers when a transaction that made jobs ready commits: one for each job, or all for many jobs.
+-- Wakes sleeping workers when a transaction that made jobs ready commits: one for each of its first six jobs, and all
+-- for more. Items that are no more than one chunk wake only the worker that is gathering them.
 create function relet.ring() returns trigger language plpgsql as $$
 declare
+    earlier integer := cardinality(coalesce(nullif(current_setting('relet_wake.woken', true), ''), '{}')::uuid[]);
     job record;
-    woken uuid[] := '{}';
+    many record;
 begin
+    if current_setting('relet_wake.all_woken', true) = 'on' then
+        return null;
+    end if;
     for job in select f.queue, f.rank, f.task, f.needs, count(*) over () as jobs
                from (select queue, rank, task, needs from fresh limit 7) f
                where exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null)
     loop
-        if job.jobs <= 6 then
-            woken := relet.ring_for(job.queue, job.rank, job.task, job.needs, woken);
+        if earlier + job.jobs <= 6 then
+            perform relet.wake_for(job.queue, job.rank, job.task, job.needs);
             continue;
         end if;
-        perform relet.wake('relet_' || tg_table_schema, '')
-        from (select array_agg(distinct f.queue) || '*'::text as queues,
-                     array_agg(distinct hashtextextended(f.task collate "C", 0)) as tasks
-              from (select queue, task from fresh limit 1000) f) f
-        where exists (select 1 from relet.session s
-                      where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
-                        and (s.queues = '[]' or s.queues::jsonb ?| f.queues) and s.task_hashes && f.tasks);
+        select array_agg(distinct f.queue) || '*'::text as queues, count(*) as jobs,
+               array_agg(distinct hashtextextended(f.task collate "C", 0)) as tasks,
+               bool_and((f.queue, f.rank, f.task) = (job.queue, job.rank, job.task) and f.needs is not distinct from job.needs) as are_alike
+        into many from (select queue, rank, task, needs from fresh limit 1000) f;
+        if many.are_alike and earlier + many.jobs < 1000 and exists (
+            select 1 from relet.session s
+            where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+              and (s.gathering::jsonb ->> job.task)::bigint >= earlier + many.jobs)
+        then
+            perform relet.wake_for(job.queue, job.rank, job.task, job.needs);
+        else
+            perform relet.wake('relet_' || tg_table_schema, ''), set_config('relet_wake.all_woken', 'on', true)
+            where exists (select 1 from relet.session s
+                          where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+                            and (s.queues = '[]' or s.queues::jsonb ?| many.queues) and s.task_hashes && many.tasks);
+        end if;
         exit;
     end loop;
     return null;
@@ -2214,4 +2248,4 @@ grant execute on function relet.require_privilege(regclass, text) to public;
 grant execute on function relet.is_replicated(), relet.await_lock_holders(regclass[]) to public;
 grant execute on function relet.others_notify, relet.wake, relet.hold_notifications, relet.take_notifications,
     relet.check_limits, relet.enqueue_single to public;
-grant execute on function relet.hash_names, relet.sleepers_for, relet.ring_for to public;
+grant execute on function relet.hash_names, relet.ring_for, relet.wake_for, relet.enqueue_single_once to public;

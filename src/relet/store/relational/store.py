@@ -6,7 +6,7 @@ An engine overrides a method only where measurements show that it needs a faster
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 from relet.job.dependencies import mark_parents
@@ -232,6 +232,9 @@ class RelationalStore(
         """Do nothing. By default, new jobs wake all idle workers, so the store need not track which are idle."""
 
     def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
+        """Do nothing, for the same reason."""
+
+    def set_session_gathering(self, session_id: bytes, sizes: Mapping[str, int]) -> None:
         """Do nothing, for the same reason."""
 
     def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:  # noqa: ARG002  SQLite has no sessions to end

@@ -149,6 +149,14 @@ class CheckPauses(msgspec.Struct, frozen=True):
     """A request to ask the store which queues are paused, so that their waiting chunks do not start."""
 
 
+class ReportGathering(NamedTuple):
+    """A request to tell the store which chunks this worker is gathering, so that their items wake this worker."""
+
+    session_id: bytes
+    sizes: dict[str, int]
+    """The size of a full chunk, by task name."""
+
+
 class StartChunks(NamedTuple):
     """Tells the worker to start these chunks of claimed jobs, each in one slot."""
 
@@ -198,7 +206,7 @@ class Sleep(NamedTuple):
     ended: int
 
 
-ChunkRequest = FillChunk | CountCall | CheckPauses
+ChunkRequest = FillChunk | CountCall | CheckPauses | ReportGathering
 AuxiliaryCall = FetchLanes | HandOver | ListClaims | FetchClaims | ReportOutcomes | Probe | ClaimAwaited | ChunkRequest
 Action = Turn | AuxiliaryCall | StartChunks | ReturnItems | Sleep
 

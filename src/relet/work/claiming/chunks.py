@@ -31,6 +31,7 @@ from relet.work.claiming.actions import (
     CountCall,
     FillChunk,
     FillResult,
+    ReportGathering,
     ReturnItems,
     StartChunks,
 )
@@ -100,6 +101,12 @@ class Chunks:
         self._no_fill_until: dict[tuple[str, str], int] = {}
         self._pauses_checked_at = FAR_PAST
         self.returns: list[ReturnItems] = []
+        self._reported = ReportGathering(b"", {})
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `next` or `next_report` may have something to return."""
+        return bool(self.by_item or self.returns or self._reported.sizes)
 
     def saved_slots(self) -> int:
         """Return by how much the number of items exceeds the slots that their chunks take or are waiting for."""
@@ -213,6 +220,14 @@ class Chunks:
             or self._next_fill(session_id, may_claim=may_claim)
             or self._next_request(session_id, starting, now)
         )
+
+    def next_report(self, session_id: bytes) -> ReportGathering | None:
+        """Return a report to the store, if other tasks have gathering chunks than at the last report."""
+        sizes = {chunk.task: chunk.key.size for chunk in self._gathering if chunk.key is not None}
+        if sizes == (self._reported.sizes if self._reported.session_id == session_id else {}):
+            return None
+        self._reported = ReportGathering(session_id, sizes)
+        return self._reported
 
     def _end_waits(self, spare_slots: int, now: int) -> None:
         """Make the chunks due whose wait is over, and the oldest ones if too many are gathering.

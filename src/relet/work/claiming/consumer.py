@@ -50,6 +50,7 @@ from relet.work.claiming.actions import (
     FillResult,
     HandOver,
     Probe,
+    ReportGathering,
     ReportOutcomes,
     Sleep,
     Turn,
@@ -245,14 +246,15 @@ class Consumer:
             self._next_query(now)
             or self.breakers.next(self.session_id, self.config, self.lanes, self.limits, now, may_claim=may_claim)
             or self.lending.next(self.session_id, self._lendable_slots(), now)
-            or (self._next_for_chunks(self.session_id, now) if self.chunks.by_item or self.chunks.returns else None)
+            or (self._next_for_chunks(self.session_id, now) if self.chunks.has_work else None)
         )
 
     def _next_for_chunks(self, session_id: bytes, now: int) -> Action | None:
         # A chunk may take the slot of a waiting run, which could be waiting for one of its items.
         spare_slots = self.lending.lendable_slots(self.config.slots - self._free_slots())
         exhausted = self.poll_timer.exhausted
-        return self.chunks.next(session_id, spare_slots, now, exhausted=exhausted, may_claim=self._is_claiming())
+        action = self.chunks.next(session_id, spare_slots, now, exhausted=exhausted, may_claim=self._is_claiming())
+        return action or (self.chunks.next_report(session_id) if self.poll_timer.is_asleep else None)
 
     def _next_query(self, now: int) -> Action | None:
         assert self.session_id is not None
@@ -507,7 +509,7 @@ class Consumer:
             self._unconfirmed.reserve(1, now)
         elif isinstance(action, (ClaimAwaited, FillChunk)):
             self._unconfirmed.reserve(1, now)
-        elif not isinstance(action, (CountCall, CheckPauses, HandOver)):
+        elif not isinstance(action, (CountCall, CheckPauses, HandOver, ReportGathering)):
             self._unconfirmed.check_failed(now)
         self._back_off(now)
 

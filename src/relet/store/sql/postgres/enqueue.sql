@@ -79,6 +79,13 @@ from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs
                           :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1)
 where :key is null or current_setting('transaction_isolation') = 'read committed';
 
+-- name: enqueue_single_once
+-- Do the same for a job with an idempotency key.
+select outcome, holder, holder_options, notifications
+from relet.enqueue_single_once(:idempotency_key, :id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags,
+                               :run_at, :delay_us, :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1)
+where :key is null or current_setting('transaction_isolation') = 'read committed';
+
 -- name: unique_known
 -- If the job exists, return whether this transaction reads from an old snapshot, and the job's due time. An old snapshot
 -- hides the next runs that were committed after it was taken.
@@ -87,9 +94,10 @@ select current_setting('transaction_isolation') <> 'read committed',
 from relet.job j where j.id = :id;
 
 -- name: enqueue_single_exists
+-- Look for the newer of the two functions.
 select exists (
     select 1 from pg_proc p join pg_namespace n on n.oid = p.pronamespace
-    where p.proname = 'enqueue_single' and n.nspname = :schema and has_schema_privilege(n.oid, 'usage'));
+    where p.proname = 'enqueue_single_once' and n.nspname = :schema and has_schema_privilege(n.oid, 'usage'));
 
 -- name: bulk_known
 -- Return the jobs that an earlier call with the same ids has already inserted.

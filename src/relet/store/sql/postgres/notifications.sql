@@ -18,7 +18,7 @@ where (select relet.may_ring());
 
 -- name: ring_for_first_jobs
 -- Wake a worker for each of the first ready jobs in these lanes (queue and priority).
-select count(relet.ring_for(j.queue, j.rank, j.task, j.needs, '{}'))
+select count(relet.wake_for(j.queue, j.rank, j.task, j.needs))
 from (select r.* from unnest(:queue_texts, :rank_integers) as l(queue, rank)
       cross join lateral (select r.queue, r.rank, r.task, r.needs from relet.ready r
                           where r.queue = l.queue and r.rank = l.rank order by r.seq limit 3) r

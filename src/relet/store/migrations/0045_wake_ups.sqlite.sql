@@ -1,0 +1,1 @@
+-- This step changes only PostgreSQL. SQLite has no round trips, and wakes all its workers.
