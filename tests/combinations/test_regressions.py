@@ -44,6 +44,17 @@ def test_job_reassigned_to_another_customer_uses_the_limit_of_that_customer(stag
         assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]
 
 
+def test_job_that_a_duplicate_changes_in_a_transaction_counts_once_against_its_rate(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("first", task="rated", unique="key1"))
+        merged = call("merged", task="rated", customer="bob", unique="key1", rerun=True)
+        play.enqueue(merged, call("other", task="rated", customer="cy"), tx="own")
+        play.harness.maintain()
+        play.observe()
+
+        assert [job.info.state for job in play.model.known_jobs()] == ["ready", "ready"]
+
+
 @pytest.mark.slow
 def test_deadlock_between_two_flows_is_broken_by_failing_one_job(stage: Stage):
     """The child of each flow needs the unique key of the other flow."""

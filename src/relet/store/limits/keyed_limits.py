@@ -102,7 +102,7 @@ def pass_gates(
     if not (newcomers or left or to_check or pauses or already_freed):
         return Admitted(Counter(), [])
     freed = [*already_freed, *(yield from _free_slots(sorted(left)))]
-    new_candidates = yield from _read_newcomers(sorted(newcomers))
+    new_candidates, former_slots = yield from _read_newcomers(sorted(newcomers))
     for key, count in Counter(slot.key for slot in freed).items():
         to_check[key] = max(min(count + EXTRA_WAITERS_CHECKED, MAX_WAITERS_CHECKED), to_check.get(key, 0))
     waiters = yield from _read_waiters(to_check)
@@ -115,6 +115,7 @@ def pass_gates(
     if paused:
         yield SqlStep("run_pause_limit", [pause._asdict() for pause in sorted(pauses, key=lambda pause: pause[:2])])
         locked = yield from _lock_gates(keys)
+    freed += yield from _free_if_marked(slot for slot in former_slots if slot[:2] in locked)
     now = int((yield SqlStep("session_now", [{}], fetch=True))[0][0])
     yield from keep_tallies(freed, {name: stored.rule.rates for name, stored in rules.items()}, now)
     gates = yield from _read_usage(locked, rules, now)
@@ -147,11 +148,15 @@ def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
     was marked, it keeps that one.
     """
     yield from lock_gates_and_rules((name, key) for name, key, _ in marked)
-    slots = [{"limit_name": name, "key": key, "job_id": job_id} for name, key, job_id in marked]
-    rows = yield SqlStep("slot_free_marked", slots, fetch=True)
-    freed = [FreedSlot((name, key), units, started_at) for name, key, units, started_at in rows]
+    freed = yield from _free_if_marked(marked)
     admitted = yield from pass_gates((), (), already_freed=freed)
     yield from free_shared(admitted.fair)
+
+
+def _free_if_marked(slots: Iterable[Row]) -> SqlScript[list[FreedSlot]]:
+    params = [{"limit_name": name, "key": key, "job_id": job_id} for name, key, job_id in slots]
+    rows = yield SqlStep("slot_free_marked", params, fetch=True)
+    return [FreedSlot((name, key), units, started_at) for name, key, units, started_at in rows]
 
 
 def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
@@ -183,9 +188,15 @@ def _free_slots(left: Sequence[bytes]) -> SqlScript[list[FreedSlot]]:
     return freed
 
 
-def _read_newcomers(newcomers: Sequence[bytes]) -> SqlScript[list[Candidate]]:
+def _read_newcomers(newcomers: Sequence[bytes]) -> SqlScript[tuple[list[Candidate], list[Row]]]:
+    """Return the candidates, and the slots that they may still hold from before `defer_admission`.
+
+    Such a slot must be freed first, or its job would count twice and keep another job waiting.
+    """
     rows = yield SqlStep("gate_candidates", [{"job_id": job_id} for job_id in newcomers], fetch=True)
-    return [_candidate_from_row(row) for row in rows]
+    candidates = [_candidate_from_row(row[:-1]) for row in rows]
+    holders = [candidate for candidate, row in zip(candidates, rows, strict=True) if row[-1]]
+    return candidates, [(*key, holder.job_id) for holder in holders for key in _required_keys(holder)]
 
 
 def _candidate_from_row(row: Row) -> Candidate:

@@ -72,8 +72,9 @@ returning limit_name, key, units, coalesce(
     (select max(a.started_at) from relet.attempt a where a.job_id = relet.slot.job_id and a.epoch > -1 - relet.slot.epoch));
 
 -- name: gate_candidates
--- Return the job, with its options, if only its keyed limits still block it.
-select w.job_id, w.queue, w.rank, w.since, w.epoch, w.flags, case when w.run_at > relet.now_us() then 0 else 1 end, j.options, null, null
+-- Return the job, with its options, if only its keyed limits still block it. The last column is 1 if it has a slot.
+select w.job_id, w.queue, w.rank, w.since, w.epoch, w.flags, case when w.run_at > relet.now_us() then 0 else 1 end, j.options, null, null,
+       (select 1 from relet.slot s where s.job_id = w.job_id limit 1)
 from relet.waiting w join relet.job j on j.id = w.job_id
 where w.job_id = :job_id and w.edges <= 0;
 

@@ -86,7 +86,8 @@ readied as (
 select g.name, g.key, null::uuid, 0, false from gate g where (g.whole and g.fits) is not true;
 
 -- name: gate_candidates
-select w.job_id, w.queue, w.rank, w.since, w.epoch, w.flags, case when w.run_at > (select relet.now_us()) then 0 else 1 end, j.options, null, null
+select w.job_id, w.queue, w.rank, w.since, w.epoch, w.flags, case when w.run_at > (select relet.now_us()) then 0 else 1 end, j.options, null, null,
+       (select 1 from relet.slot s where s.job_id = w.job_id limit 1)
 from unnest(:job_ids) as c(id)
 cross join lateral (select w.* from relet.waiting w where w.job_id = c.id and w.edges <= 0 limit 1) w
 cross join lateral (select j.options from relet.job j where j.id = w.job_id limit 1) j;
