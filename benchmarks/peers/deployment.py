@@ -138,6 +138,8 @@ class Deployment:
             if not name.startswith(("RELET_", "PG", "PYTHON", "NODE_", "CELERY_", "dramatiq_"))
         }
         paths = [ADAPTERS] if self.system.runtime != "relet" else [ADAPTERS, Path(__file__).parents[2]]
+        if self.system.commit:
+            paths.append(self.environment.sources(self.system.commit))
         return inherited | {
             **{name: value.format(url=self.url) for name, value in self.system.variables},
             "BENCH_DIR": str(self.testbed.home),

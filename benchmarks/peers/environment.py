@@ -15,6 +15,7 @@ from pathlib import Path
 
 from benchmarks.peers.systems import Runtime, System
 from relet import __version__
+from tests.upgrade.sources import extract
 
 HERE = Path(__file__).parent
 ADAPTERS = HERE / "adapters"
@@ -72,6 +73,14 @@ class Environment:
             return __version__ if package == "relet" else importlib.metadata.version(package)
         directories = [str(directory) for directory in self.python.parents[1].glob("lib/python*/site-packages")]
         return next(iter(importlib.metadata.distributions(name=package, path=directories))).version
+
+    def sources(self, commit: str) -> Path:
+        """Return the directory that holds Relet's package as of that commit. Raises NotInstalled."""
+        place = self.cache / f"relet-{commit}"
+        place.mkdir(parents=True, exist_ok=True)
+        if not (place / "src").exists() and extract(commit, place) is None:
+            raise NotInstalled(f"this clone lacks the commit {commit}. Run `git fetch --unshallow`")
+        return place / "src"
 
     def node_version(self) -> str:
         """Return the version of Node in use, or "none"."""

@@ -39,6 +39,13 @@ HOSTED_CELERY = replace(
     variables=(("CELERY_LOADER", "relet.contrib.celery:Loader"), ("RELET_URL", "{url}")),
 )
 
+RELET_32 = replace(RELET, consumer=(*RELET.consumer, "--slots", "32"))
+PGQUEUER_32 = replace(PGQUEUER, variables=(("BENCH_CONCURRENCY", "32"),))
+DRAMATIQ_32 = replace(DRAMATIQ, consumer=(*DRAMATIQ.consumer, "--processes", "2", "--threads", "16"))
+ATOMIC_RELET = replace(_variant(RELET, "Atomic task on Relet", "atomic_relet"), name="atomic-relet")
+ATOMIC_DBOS = System("atomic-dbos", "DBOS", "python", "postgresql", "atomic_dbos", "", "", ("dbos",))
+RELET_0_3 = replace(RELET, name="relet-0-3", title="Relet 0.3.0", commit="bab6b5c0")
+
 
 def grown(*, names: int = 1, queues: int = 1) -> System:
     """Return Relet on PostgreSQL, with an application that has this many task names and queues."""

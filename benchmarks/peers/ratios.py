@@ -15,6 +15,8 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -52,6 +54,8 @@ class Side(NamedTuple):
 
     system: System
     workers: int = 1
+    is_flow_peer: bool = False
+    """True for a library of `requirements-flows.txt`, which has its own virtual environment."""
 
 
 class Row(NamedTuple):
@@ -96,6 +100,21 @@ def _gets(running: Running, seconds: float) -> Figures:
 def _time_calls(running: Running, command: str, seconds: float) -> Figures:
     count = max(2, int(seconds * 500 / PAUSE_MS))
     return {"ms": running.deployment.client(command, str(count), str(PAUSE_MS))["seconds"] * 1000}
+
+
+def _enqueue_rate(running: Running, seconds: float) -> Figures:
+    enqueued = running.deployment.client("one", str(seconds))
+    return {"jobs/s": enqueued["count"] / enqueued["seconds"]}
+
+
+def _backlog(running: Running, seconds: float, *, jobs_per_second: int = 1200) -> Figures:
+    """Return the rate of starts in a backlog that has built up while the workers were frozen, without its first fifth."""
+    count = int(jobs_per_second * seconds)
+    earlier = len(await_runs(running.deployment, 0))
+    with _frozen(running):
+        running.deployment.client("stamps", str(count), "0")
+    starts = sorted(start for start, _ in await_runs(running.deployment, earlier + count)[earlier:])[count // 5 :]
+    return {"jobs/s": (len(starts) - 1) / (starts[-1] - starts[0])}
 
 
 def _slow_stream(running: Running, seconds: float) -> Figures:
@@ -179,7 +198,44 @@ ROWS = {
         Side(systems.RELET),
         Side(systems.DRAMATIQ),
     ),
+    "enqueues": Row(
+        "rate of single enqueues, against PGQueuer",
+        "jobs/s",
+        _enqueue_rate,
+        Side(systems.RELET, workers=0),
+        Side(systems.PGQUEUER, workers=0),
+    ),
+    "slots-dramatiq": Row(
+        "rate of a native backlog with `slots=32`, against Dramatiq on Redis with 32 threads",
+        "jobs/s",
+        _backlog,
+        Side(systems.RELET_32),
+        Side(systems.DRAMATIQ_32),
+    ),
+    "slots-pgqueuer": Row(
+        "rate of a native backlog with `slots=32`, against PGQueuer with 32 tasks",
+        "jobs/s",
+        _backlog,
+        Side(systems.RELET_32),
+        Side(systems.PGQUEUER_32),
+    ),
+    "atomic": Row(
+        "rate of a backlog of atomic tasks with a SQLAlchemy write, against DBOS",
+        "jobs/s",
+        partial(_backlog, jobs_per_second=160),
+        Side(systems.ATOMIC_RELET),
+        Side(systems.ATOMIC_DBOS, is_flow_peer=True),
+    ),
+    "release": Row(
+        "processor time of a native job, against Relet 0.3.0",
+        "µs",
+        _steady,
+        Side(systems.RELET),
+        Side(systems.RELET_0_3),
+    ),
 }
+DEFAULT_ROWS = [name for name in ROWS if name != "release"]
+"""The rows of the manual, which describes only the current version."""
 
 
 def main() -> int:
@@ -195,7 +251,7 @@ def main() -> int:
         with PostgresServer.launch() as server:
             run_conditions = conditions(server, environment) | {"Redis": redis_version(args.redis)}
             rig = Rig(environment, server, args.redis, args.seconds, args.rounds)
-            samples = {name: _measure_row(rig, ROWS[name]) for name in args.rows or ROWS}
+            samples = {name: _measure_row(rig, ROWS[name]) for name in args.rows or DEFAULT_ROWS}
     except (NotInstalled, PostgresUnavailable, BenchmarkFailed) as error:
         log(f"nothing was written, because the comparison failed: {error}")
         return 1
@@ -254,6 +310,9 @@ def _frozen(running: Running) -> Iterator[None]:
 @contextmanager
 def _started(rig: Rig, side: Side) -> Iterator[Running]:
     """Start the workers on a new store, and let them run their first jobs."""
+    if side.is_flow_peer:
+        rig = replace(rig, environment=Environment(rig.environment.cache / "flows"))
+        install_requirements(rig.environment, "requirements-flows.txt")
     with rig.deploy(side.system) as (deployment, server_pid):
         workers = [deployment.worker() for _ in range(side.workers)]
         try:
@@ -262,7 +321,8 @@ def _started(rig: Rig, side: Side) -> Iterator[Running]:
             ):
                 raise BenchmarkFailed(f"{side.workers} workers did not start: {deployment.last_log_line()}")
             deployment.client("stamps", str(WARM_UP_JOBS), "0")
-            await_runs(deployment, WARM_UP_JOBS)
+            if workers:
+                await_runs(deployment, WARM_UP_JOBS)
             yield Running(deployment, [worker.pid for worker in workers], server_pid)
         finally:
             for worker in workers:

@@ -30,6 +30,8 @@ class System:
     """The environment variables of its processes. `{url}` in a value stands for the store's URL."""
     server_flags: tuple[str, ...] = ()
     """The flags of its Redis server."""
+    commit: str = ""
+    """The commit of Relet that it runs, if that is not the working tree."""
 
     @property
     def baseline(self) -> str:

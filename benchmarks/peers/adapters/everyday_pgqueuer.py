@@ -1,5 +1,6 @@
 """PGQueuer with its default settings, on asyncpg and uvloop as its own command runs it."""
 
+import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -38,11 +39,14 @@ async def install(url: str) -> None:
 
 
 async def worker(url: str) -> None:
-    """Run jobs until the process is killed."""
+    """Run jobs until the process is killed, at most `BENCH_CONCURRENCY` at once if that is set."""
     pgq = PgQueuer(AsyncpgDriver(await asyncpg.connect(url)))
 
     @pgq.entrypoint("stamp")
     async def stamp(job: Job) -> None:
         probe.record_run(float(job.payload or b"0"))
 
-    await pgq.run()
+    if most := int(os.environ.get("BENCH_CONCURRENCY", "0")):
+        await pgq.run(batch_size=most // 2, max_concurrent_tasks=most)  # It allows no larger batch.
+    else:
+        await pgq.run()
