@@ -11,7 +11,7 @@ from relet.clock import HOUR, SECOND, ManualClock, SystemClock
 from relet.errors import Refused, UsageError
 from relet.job.job import NewJob
 from relet.maintain.admin import AdvanceBulk
-from relet.operations import bulk_actions, bulk_steps, jobs, matching
+from relet.operations import bulk_actions, bulk_steps, scan
 from relet.operations.python import run_operation
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
@@ -37,7 +37,7 @@ def by_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bulk_actions, "FOREGROUND_TIME_US", 0)
     monkeypatch.setattr(bulk_steps, "STEP_SIZE", 2)
     monkeypatch.setattr(bulk_steps, "MAX_PAGES_PER_STEP", 1)
-    monkeypatch.setattr(matching, "PAGE_SIZE", 2)
+    monkeypatch.setattr(bulk_steps, "PAGE_SIZE", 2)
 
 
 def advance(app: App, steps: int = 100) -> None:
@@ -108,8 +108,7 @@ def test_failed_since_filter_still_finds_a_failed_job_after_it_is_requeued(tmp_p
 def test_filtering_by_argument_value_finds_jobs_regardless_of_how_their_json_is_formatted(
     app: App, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(matching, "SCAN_WINDOW", 2)
-    monkeypatch.setattr(jobs, "SCAN_WINDOW", 2)
+    monkeypatch.setattr(scan, "SCAN_WINDOW", 2)
     spelt = ('{"customer":"M\\u00fc_%"}', '{"customer": "Mü_%"}', '{"customer":"Müxy"}', '{"n":1e2}', '{"n":[1, 2]}')
     with app._shared_store.use() as store:
         store.enqueue([NewJob(app.ids.job(), "charge", args=args) for args in spelt])

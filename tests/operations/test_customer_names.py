@@ -6,7 +6,7 @@ import pytest
 
 from relet import App
 from relet.errors import UsageError
-from relet.operations import customers, matching
+from relet.operations import customers
 from relet.testing import Harness
 from tests.operations.scoped import run_with_scopes
 from tests.operations.shop import charges, make_shop, states
@@ -61,7 +61,7 @@ def test_customer_is_paused_even_if_counting_their_jobs_times_out(
     app: App, monkeypatch: pytest.MonkeyPatch, time_limit_us: int, expected: tuple[int, bool]
 ):
     """The result states whether the count is complete."""
-    monkeypatch.setattr(matching, "PAGE_SIZE", 2)
+    monkeypatch.setattr(customers, "PAGE_SIZE", 2)
     monkeypatch.setattr(customers, "COUNT_TIME_LIMIT_US", time_limit_us)
     charges(app, "acme", 5)
     change = app.customers.hold("acme")

@@ -8,11 +8,11 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from relet.cli.exits import CommandError
 from relet.cli.output import Output
+from relet.cli.progress import ScanProgress
 from relet.cli.target import open_target_store, resolve_settings, store_is_configured
 from relet.formats.duration import to_us
 from relet.formats.typed_time import is_now
@@ -201,7 +201,12 @@ class CommandHost(ExitStack):
 
     def collect_pages(self, operation: Operation[P], items: Callable[[P], Sequence[T]], /, **inputs: Any) -> list[T]:
         """Run a paginated query, such as listing jobs, page by page. Return the first `limit` items."""
-        return list(paginate(partial(self.perform, operation), items, **inputs))
+        progress = ScanProgress(self._out, self.clock)
+
+        def read_page(**page_inputs: Any) -> P:
+            return self._invoke(operation, page_inputs, progress=progress)[0]
+
+        return list(paginate(read_page, items, **inputs))
 
     def perform_bulk(
         self, operation: Operation[Any], confirmed_ids: Container[str] | None = None, /, **inputs: Any
@@ -221,6 +226,7 @@ class CommandHost(ExitStack):
         inputs: Mapping[str, Any],
         on_item: Callable[[Any], object] | None = None,
         confirmed_ids: Container[str] | None = None,
+        progress: ScanProgress | None = None,
     ) -> tuple[T, AuditDetails]:
         app = self._active_app or cast("Host", self)  # pyright takes no cached property for a property
         call = Invocation(
@@ -229,6 +235,7 @@ class CommandHost(ExitStack):
             self.visitor,
             self.ids.job(),
             on_item=on_item,
+            on_progress=progress or ScanProgress(self._out, self.clock),
             confirmed_ids=confirmed_ids,
             loaded=self._loaded_tasks,
         )

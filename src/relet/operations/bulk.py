@@ -8,8 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import islice
-from typing import TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from relet.errors import NotFound, Refused, StoreError, UsageError
 from relet.operations.operation import Input, Invocation
@@ -33,6 +32,16 @@ class Changes(Record, frozen=True):
     """The first 100 items that were not changed, each with the reason."""
     more: bool = False
     """Whether the request ran out of time before it had handled all items. If so, repeat it to continue."""
+    next: str | None = None
+    """If this is set, pass it as `cursor` when you repeat the request, so that the search does not start over."""
+
+
+class Part(NamedTuple, Generic[T]):
+    """A few hundred of the items that an action has selected, or none if a stretch of its search found nothing."""
+
+    items: Sequence[T]
+    cursor: str | None = None
+    """The position in the search from which these items were found."""
 
 
 def require_selection(params: Input, query: type[Input]) -> None:
@@ -61,9 +70,14 @@ def require_selection(params: Input, query: type[Input]) -> None:
         )
 
 
+def in_parts(items: Sequence[T]) -> Iterator[Part[T]]:
+    """Divide items that need no search, such as a list of ids, into parts."""
+    return (Part(items[first : first + BATCH_SIZE]) for first in range(0, len(items), BATCH_SIZE))
+
+
 def apply_to_each(
     call: Invocation,
-    items: Iterable[T],
+    parts: Iterable[Part[T]],
     change: Callable[[T], Change],
     preview: Callable[[T], Change],
     *,
@@ -74,19 +88,19 @@ def apply_to_each(
     def change_batch(batch: Sequence[T]) -> Iterator[Change]:
         return (try_change(preview(item).id, partial(change, item)) for item in batch)
 
-    return apply_in_batches(call, items, change_batch, preview, size=1, dry_run=dry_run)
+    return apply_in_batches(call, parts, change_batch, preview, size=1, dry_run=dry_run)
 
 
 def apply_in_batches(
     call: Invocation,
-    items: Iterable[T],
+    parts: Iterable[Part[T]],
     change: Callable[[list[T]], Iterable[Change]],
     preview: Callable[[T], Change],
     *,
     size: int = BATCH_SIZE,
     dry_run: bool,
 ) -> Changes:
-    """Apply `change` to `size` items at a time, and return the totals.
+    """Apply `change` to at most `size` items at a time, and return the totals.
 
     `change` yields the result for each item. In a dry run, `preview` is called for each item instead. It returns the
     item's state and, if the item could not be changed, the reason.
@@ -94,22 +108,32 @@ def apply_in_batches(
     confirmed = call.confirmed_ids
     steady = call.app.clock.steady
     until = None if call.time_limit_us is None else steady() + call.time_limit_us
-    remaining = iter(items) if confirmed is None else (item for item in items if preview(item).id in confirmed)
     matched = 0
     refused = list[Change]()
     with counting(call) as count:
-        while batch := list(islice(remaining, size)):
+        # A dry run stops only between parts. Continuing at the start of a part would count some items twice.
+        for items, cursor in parts if dry_run else _divide(parts, size):
             if until is not None and steady() > until:
-                return Changes(matched, call.audit.done or 0, refused, more=True)
+                return Changes(matched, call.audit.done or 0, refused, more=True, next=cursor)
+            batch = [item for item in items if confirmed is None or preview(item).id in confirmed]
             matched += len(batch)
-            for result in map(preview, batch) if dry_run else change(batch):
+            changed = 0
+            for result in map(preview, batch) if dry_run or not batch else change(batch):
                 count(result.done)
+                changed += result.done
                 if result.why and len(refused) < MAX_REFUSALS_REPORTED:
                     refused.append(result)
                 if call.on_item is not None:
                     call.on_item(result)
-            call.yield_connection()
+            call.report_progress(changed=changed)
     return Changes(matched, call.audit.done or 0, refused)
+
+
+def _divide(parts: Iterable[Part[T]], size: int) -> Iterator[Part[T]]:
+    """Divide the parts into ones of at most `size` items. Empty parts stay, so that a fruitless search can stop."""
+    for items, cursor in parts:
+        for first in range(0, max(1, len(items)), size):
+            yield Part(items[first : first + size], cursor)
 
 
 def try_change(item_id: str, change: Callable[[], Change]) -> Change:

@@ -40,6 +40,7 @@ from relet.operations.bulk_changes import (
     restore_deleted,
 )
 from relet.operations.matching import build_matcher, filters_by_argument
+from relet.operations.scan import PAGE_SIZE, SCAN_WINDOW, scan_jobs
 from relet.operations.selection import is_undo
 from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND, Ids, SystemClock
@@ -143,7 +144,8 @@ def select(
     job_filter = replace(
         job_filter, created_before=until, resolved=kind.resolved if job_filter.resolved is None else job_filter.resolved
     )
-    rows, before = matcher._replace(store_filter=job_filter).page(store, states[cursor.state], cursor.before)
+    matcher = matcher._replace(store_filter=job_filter)
+    rows, before, _ = next(scan_jobs(store, matcher, states[cursor.state], cursor.before, PAGE_SIZE, SCAN_WINDOW))
     # Without the encryption key, a filter cannot read encrypted arguments.
     # Skip the jobs that have such arguments, as the preview of the bulk action did.
     if filters_by_argument(request.query) and not request.keys:

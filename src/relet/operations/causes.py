@@ -12,8 +12,7 @@ import msgspec
 
 from relet.errors import NotFound
 from relet.operations.matching import error_contains
-from relet.operations.operation import Input, Invocation, Name, Note, act, query
-from relet.operations.stored_names import TaskFilter
+from relet.operations.operation import Input, Invocation, Name, Note, TaskFilter, act, query
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.formatting import parse_past_time
 from relet.records.output import RedactedText

@@ -18,6 +18,7 @@ from relet.operations import bulk_actions, costs
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
+from relet.operations.scan import PAGE_SIZE, scan_jobs
 from relet.operations.visitor import Role
 from relet.records.admin import CustomerInfo, HoldChange, HoldInfo
 from relet.records.costs import Cost
@@ -281,13 +282,9 @@ def _count_pending(call: Invocation, field: str, value: str) -> tuple[int, bool]
     deadline = call.app.clock.steady() + COUNT_TIME_LIMIT_US
     found: set[bytes] = set()
     for state in reversed(PENDING_STATES):
-        before = None
-        while True:
-            rows, before = matcher.page(call.store, state, before)
-            found.update(row.id for row in rows)
-            if before is None:
-                break
-            if call.app.clock.steady() > deadline:
+        for page in scan_jobs(call.store, matcher, state, limit=PAGE_SIZE):
+            found.update(row.id for row in page.rows)
+            if page.before is not None and call.app.clock.steady() > deadline:
                 return len(found), True
     return len(found), False
 

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relet.errors import NotFound, PayloadError, Refused, ReletError, UsageError
 from relet.formats.ids import as_uuid, id_or_none, id_text
+from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.arguments import (
     apply_argument_changes,
@@ -20,16 +21,17 @@ from relet.operations.arguments import (
     replace_arguments,
     retry_with,
 )
-from relet.operations.bulk import Changes
-from relet.operations.matching import SearchText, matching_search
-from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, act, query
+from relet.operations.bulk import Changes, Part
+from relet.operations.matching import JobQuery, SearchText, matching_search, required_text
+from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, TaskFilter, act, query
 from relet.operations.retries import (
     Retried,
     Retries,
     report_retries,
     report_retry,
 )
-from relet.operations.stored_names import TaskFilter
+from relet.operations.scan import PAGE_SIZE, count_dead, scan_dead
+from relet.operations.selection import Cursor, parts_of, read_cursor
 from relet.records.dead import DeadJob, DeadStats
 from relet.records.formatting import parse_past_time
 from relet.records.jobs import Change
@@ -38,7 +40,6 @@ from relet.store.port.page import MAX_PAGE_SIZE
 from relet.store.port.rows import DeadFilter, DeadRow
 from relet.store.port.store import Store
 
-PAGE_SIZE = 500
 MAX_COUNT = 100_000
 
 Resolved = bool | Literal["any"] | None
@@ -142,6 +143,8 @@ class ManyDead(DeadQuery):
     all: bool = False
     """Select all dead letters. Required when there are neither ids nor filters."""
     dry_run: bool = False
+    cursor: Cursor | None = None
+    """The `next` of a response that ran out of time, to continue its search."""
 
 
 class RetryMany(ManyDead):
@@ -174,8 +177,7 @@ class ResolveMany(ManyDead):
 def ls(call: Invocation, params: ListDead) -> DeadPage:
     """List dead letters, newest first, with the total number of matches."""
     dead_filter = replace(filter_of(call.store, params), before=id_or_none(params.before), limit=params.limit)
-    rows = call.store.insights.dead(dead_filter) if _store_can_filter(params) else _matching(call, params, dead_filter)
-    letters = [DeadJob.of(row) for row in islice(rows, params.limit)]
+    letters = [DeadJob.of(row) for row in islice(_matching_rows(call, params, dead_filter), params.limit)]
     total = _count(call, params, dead_filter) if params.counted else None
     return DeadPage(letters, total, letters[-1].id if len(letters) == params.limit else None)
 
@@ -339,36 +341,39 @@ def _change_many(
     def preview(job_id: bytes) -> Change:
         return bulk.refused(id_text(job_id), "", "dead")
 
-    job_ids = _selected_ids(call, params, dead_filter)
-    return bulk.apply_in_batches(
-        call, sorted(job_ids) if oldest_first else job_ids, change, preview, dry_run=params.dry_run
-    )
+    parts = _selected_ids(call, params, dead_filter)
+    if oldest_first:
+        parts = bulk.in_parts(sorted(job_id for part in parts for job_id in part.items))
+    return bulk.apply_in_batches(call, parts, change, preview, dry_run=params.dry_run)
 
 
-def _selected_ids(call: Invocation, params: ManyDead, dead_filter: DeadFilter) -> Iterator[bytes]:
+def _selected_ids(call: Invocation, params: ManyDead, dead_filter: DeadFilter) -> Iterator[Part[bytes]]:
     """Return the given ids, or else the ids of all dead letters that match the filter."""
-    if params.ids is None:
-        return (row.job_id for row in _matching(call, params, dead_filter))
-    # All ids are parsed first, so that an invalid id fails the call before anything is changed.
-    return iter(dict.fromkeys([as_uuid(text).bytes for text in params.ids]))
+    if params.ids is not None:
+        # All ids are parsed first, so that an invalid id fails the call before anything is changed.
+        return bulk.in_parts(list(dict.fromkeys(as_uuid(text).bytes for text in params.ids)))
+    before = None if params.cursor is None else read_cursor(params.cursor, [State.DEAD])[1]
+    parts = _matching(call, params, replace(dead_filter, before=before, limit=PAGE_SIZE))
+    return (Part([row.job_id for row in part.items], part.cursor) for part in parts)
 
 
-def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[DeadRow]:
-    before = dead_filter.before
-    while page := call.store.insights.dead(replace(dead_filter, before=before, limit=PAGE_SIZE)):
-        found = matching_search(call.store, params.search, [row.job_id for row in page], params.customer)
-        yield from (row for row in page if row.job_id in found)
-        before = page[-1].job_id
+def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[Part[DeadRow]]:
+    mentions = required_text(JobQuery(search=params.search, customer=params.customer))
+    pages = scan_dead(call.store, replace(dead_filter, mentions=mentions))
+    for rows, cursor in parts_of(call, pages, State.DEAD, dead_filter.before):
+        found = matching_search(call.store, params.search, [row.job_id for row in rows], params.customer)
+        yield Part([row for row in rows if row.job_id in found], cursor)
 
 
-def _store_can_filter(params: DeadQuery) -> bool:
-    return params.search is None and params.customer is None
+def _matching_rows(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[DeadRow]:
+    return (row for part in _matching(call, params, dead_filter) for row in part.items)
 
 
 def _count(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> int:
-    if _store_can_filter(params):
-        return call.store.insights.dead_count(dead_filter, MAX_COUNT)
-    return sum(1 for _ in islice(_matching(call, params, replace(dead_filter, before=None)), MAX_COUNT))
+    if params.search is None and params.customer is None:
+        return count_dead(call.store, dead_filter, MAX_COUNT)
+    rows = _matching_rows(call, params, replace(dead_filter, before=None, limit=PAGE_SIZE))
+    return sum(1 for _ in islice(rows, MAX_COUNT))
 
 
 def _change_each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -> Iterator[Change]:

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 from uuid import UUID
 
 import msgspec
-from msgspec.structs import replace
 
 from relet.codec import encode_event, stored_value
 from relet.errors import NotFound, UsageError
@@ -17,18 +16,17 @@ from relet.formats.ids import as_uuid, id_or_none
 from relet.formats.moment import from_at
 from relet.job.steps import NAME_BYTES, checked_name
 from relet.operations.matching import SearchText, matching_search
-from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
+from relet.operations.operation import Id, Input, Invocation, Name, PageSize, TaskFilter, act, query
 from relet.operations.retries import (
     report_cancelled,
 )
+from relet.operations.scan import scan_flows
 from relet.operations.selection import OneJob, require_job
-from relet.operations.stored_names import TaskFilter
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
 from relet.store.port.insights import Insights
-from relet.store.port.page import MAX_PAGE_SIZE
 
 EventName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES)]
 StepLabel = Annotated[str, msgspec.Meta(min_length=1, max_length=2 * NAME_BYTES + 2)]
@@ -58,23 +56,20 @@ class FlowPage(Record, frozen=True):
 @query("flows.list", "/flows")
 def ls(call: Invocation, params: ListFlows) -> FlowPage:
     """List active and dead flows, newest first, with what each is waiting for."""
-    insights = call.store.insights
     flow_filter = FlowFilter(
-        params.task or "", params.waiting_for or "", params.finished, id_or_none(params.before), params.limit
+        params.task or "", params.waiting_for or "", params.finished, id_or_none(params.before), limit=params.limit
     )
-    found = insights.flows(flow_filter) if params.search is None else _search(call, flow_filter, params.search)
-    rows = list(islice(found, params.limit))
-    open_steps = insights.open_steps([row.job_id for row in rows])
+    rows = list(islice(_search(call, flow_filter, params.search), params.limit))
+    open_steps = call.store.insights.open_steps([row.job_id for row in rows])
     flows = [FlowInfo.of(row, [StepInfo.of(step, row) for step in open_steps[row.job_id]]) for row in rows]
     return FlowPage(flows, flows[-1].id if len(flows) == params.limit else None)
 
 
-def _search(call: Invocation, flow_filter: FlowFilter, search: str) -> Iterator[FlowRow]:
-    before = flow_filter.before
-    while page := call.store.insights.flows(replace(flow_filter, before=before, limit=MAX_PAGE_SIZE)):
-        found = matching_search(call.store, search, [row.job_id for row in page])
-        yield from (row for row in page if row.job_id in found)
-        before = page[-1].job_id
+def _search(call: Invocation, flow_filter: FlowFilter, search: str | None) -> Iterator[FlowRow]:
+    for page in scan_flows(call.store, flow_filter):
+        found = matching_search(call.store, search, [row.job_id for row in page.rows])
+        yield from (row for row in page.rows if row.job_id in found)
+        call.report_progress(searched=page.searched)
 
 
 @query("jobs.steps", "/jobs/{id}/steps")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 from functools import partial
-from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -20,16 +19,9 @@ from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.matching import (
-    PAGE_SIZE,
-    PENDING_STATES,
-    SCAN_WINDOW,
-    JobQuery,
-    Matcher,
-    build_matcher,
-    possible_states,
-)
+from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher, possible_states
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
+from relet.operations.scan import Page, scan_jobs, scan_states
 from relet.operations.selection import (
     ManyJobs,
     OneJob,
@@ -92,19 +84,14 @@ class JobPage(Record, frozen=True):
 def ls(call: Invocation, params: ListJobs) -> JobPage:
     """List jobs, newest first."""
     matcher = build_matcher(lambda: call.store, params)
-    job_filter = replace(
-        matcher.store_filter, mentions=matcher.mentions, before=id_or_none(params.before), limit=params.limit
-    )
+    state = matcher.store_filter.state
     states = possible_states(params)
-    if job_filter.state is None and 0 < len(states) < len(State):
-        found, after = _merge_pages(
-            [_scan_and_filter(call, matcher, replace(job_filter, state=state)) for state in states],
-            params.limit,
-        )
+    before = id_or_none(params.before)
+    if state is None and 0 < len(states) < len(State):
+        pages = scan_states(call.store, matcher, states, before, params.limit)
     else:
-        found, after = (
-            _scan_and_filter(call, matcher, job_filter) if matcher.predicates else scan_page(call, job_filter)
-        )
+        pages = scan_jobs(call.store, matcher, state, before, params.limit)
+    found, after = _fill_page(call, pages, params.limit)
     back_to = None if after is None or len(found) == params.limit else call.store.insights.job(after)
     return JobPage(
         jobs=[JobInfo.of(row) for row in found],
@@ -113,63 +100,18 @@ def ls(call: Invocation, params: ListJobs) -> JobPage:
     )
 
 
-def _merge_pages(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> tuple[list[JobRow], bytes | None]:
-    """Merge pages of jobs, one page per job state, into a single page, newest first.
-
-    The pages may reach back to different times, for example to 10:00 for ready jobs and to 9:00 for dead jobs. The
-    merged page then stops at 10:00. Otherwise the next page would miss the ready jobs from between 9:00 and 10:00.
-    """
-    reached = max(after or b"" for _, after in pages)
-    rows = {row.id: row for found, _ in pages for row in found if row.id >= reached}
-    found = [rows[job_id] for job_id in sorted(rows, reverse=True)[:limit]]
-    return found, found[-1].id if len(found) == limit else reached or None
-
-
-def _scan_and_filter(call: Invocation, matcher: Matcher, job_filter: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """Return a page of jobs like `scan_page`, but also apply the filters that must run in Python.
-
-    The second result is the job id at which the next page continues, or None at the end.
-    """
+def _fill_page(call: Invocation, pages: Iterator[Page[JobRow]], limit: int) -> tuple[list[JobRow], bytes | None]:
+    """Scan for at most a second. Return up to `limit` jobs, and the id at which to continue (None at the end)."""
     until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
-    after = job_filter.before
     found = list[JobRow]()
-    size = job_filter.limit
-    while True:
-        rows, after = scan_page(call, replace(job_filter, before=after, limit=size))
-        size = max(size, min(2 * size, PAGE_SIZE))
-        found += islice(filter(matcher.matches, rows), job_filter.limit - len(found))
-        if len(found) == job_filter.limit:
+    for page in pages:
+        found += page.rows[: limit - len(found)]
+        call.report_progress(searched=page.searched)
+        if len(found) == limit:
             return found, found[-1].id
-        if after is None or call.app.clock.steady() > until:
-            return found, after
-
-
-def scan_page(call: Invocation, job_filter: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """Return a page of jobs, and the job id at which the next page continues (None at the end).
-
-    Most filters have no index, so this scans ever larger ranges of job ids, for at most a second.
-    """
-    insights = call.store.insights
-    until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
-    # Without filters, the first jobs that the query reads fill the page, so the id range needs no bound.
-    unfiltered = job_filter == JobFilter(before=job_filter.before, limit=job_filter.limit)
-    needs_window = job_filter.mentions or (
-        not unfiltered and job_filter.state in (None, State.SUCCEEDED, State.CANCELLED)
-    )
-    # Start with a small range of job ids. A query gets slower as its range grows, even if few jobs match.
-    found, window = (
-        list[JobRow](),
-        min(SCAN_WINDOW, 50 * job_filter.limit),
-    )
-    while True:
-        least = insights.window(job_filter.before, window, job_filter.state) if needs_window else None
-        found += insights.jobs(replace(job_filter, least=least, limit=job_filter.limit - len(found)))
-        if len(found) == job_filter.limit:
-            return found, found[-1].id
-        if least is None or call.app.clock.steady() > until:
-            return found, least
-        job_filter = replace(job_filter, before=least)
-        window = min(SCAN_WINDOW, 4 * window)
+        if call.app.clock.steady() > until:
+            return found, page.before
+    return found, None
 
 
 class ShowJob(OneJob):

@@ -26,8 +26,7 @@ from relet.job.job import options_of
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
-from relet.operations.operation import Name
-from relet.operations.stored_names import TaskFilter
+from relet.operations.operation import Name, TaskFilter
 from relet.records.formatting import parse_past_time
 from relet.records.output import compact
 from relet.records.record import decode_object
@@ -38,9 +37,6 @@ from relet.rules.webhooks import webhook
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow
 from relet.store.port.store import Store
 
-PAGE_SIZE = 500
-SCAN_WINDOW = 20_000
-"""The maximum number of jobs that one query scans when its filters have no index."""
 PENDING_STATES = (State.WAITING, State.SCHEDULED, State.READY)
 _FAILURES = (
     Ended.FAILURE,
@@ -151,27 +147,10 @@ class Matcher(NamedTuple):
     """The part of the query that the store evaluates."""
     predicates: list[RowPredicate]
     """The remaining filters, which are applied in Python to each row that the store returns."""
-    mentions: str | None
-    """A text that must occur in a job's stored JSON for the job to match, such as a customer's name.
-
-    The database searches for it as a cheap first filter. See `JobFilter.mentions`.
-    """
 
     def matches(self, row: JobRow) -> bool:
         """Return whether a row returned by the store also passes the filters that are applied in Python."""
         return all(test(row) for test in self.predicates)
-
-    def page(self, store: Store, state: State | None, before: bytes | None) -> tuple[list[JobRow], bytes | None]:
-        """Scan the next few hundred jobs in a state, newest first.
-
-        Return the matches, and the value to pass as `before` to continue. That value is None at the end.
-        """
-        least = store.insights.window(before, SCAN_WINDOW, state) if self.mentions else None
-        wanted = replace(
-            self.store_filter, state=state, mentions=self.mentions, before=before, least=least, limit=PAGE_SIZE
-        )
-        rows = store.insights.jobs(wanted)
-        return list(filter(self.matches, rows)), rows[-1].id if len(rows) == PAGE_SIZE else least
 
 
 def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None = None) -> Matcher:
@@ -189,13 +168,14 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
         )
     wanted = JobFilter(
         state=State.DEAD if dead else query.state,
-        task=query.task,
-        queue=query.queue,
+        task=query.task or _required_value(query, "task"),
+        queue=query.queue or _required_value(query, "queue"),
         worker=query.worker,
         created_after=parse_past_time(query.since, now, name="since"),
         created_before=parse_past_time(query.until, now, name="until"),
         stuck_us=None if query.stuck is None else to_us(query.stuck, name="stuck"),
         resolved=bool(query.resolved) if dead else None,
+        mentions=required_text(query),
     )
     return Matcher(
         wanted,
@@ -205,7 +185,6 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
             *_content_predicates(store, query),
             *_search_predicates(store, query.search),
         ],
-        _required_text(query),
     )
 
 
@@ -219,7 +198,13 @@ def matching_search(
     return {job_id for job_id, row in store.insights.jobs_by_id(job_ids).items() if matcher.matches(row)}
 
 
-def _required_text(query: JobQuery) -> str | None:
+def _required_value(query: JobQuery, field: str) -> str | None:
+    """Return the value that the query's search requires of a field, if it leaves no choice."""
+    terms = (clause[0] for clause in parse_search(query.search or "") if len(clause) == 1)
+    return next((term.value for term in terms if term.field == field and not term.excluded), None)
+
+
+def required_text(query: JobQuery) -> str | None:
     """Return a substring that the stored JSON of every matching job must contain, or None if there is none.
 
     The store searches for this text as a cheap first filter. The text is the longest of the query's tenant, customer,
@@ -227,7 +212,14 @@ def _required_text(query: JobQuery) -> str | None:
     ways. A string value gets its closing quote appended, so that "shop-7" does not also find "shop-70".
     """
     conditions = (*(query.args or ()), *(query.tags or ()))
-    values = (query.tenant, query.customer, query.unique, *(condition.partition("=")[2] for condition in conditions))
+    searched = (_required_value(query, field) for field in (TENANT, CUSTOMER, "unique"))
+    values = (
+        query.tenant,
+        query.customer,
+        query.unique,
+        *searched,
+        *(condition.partition("=")[2] for condition in conditions),
+    )
     longest = max((value for value in values if value and not _AMBIGUOUS_IN_JSON.match(value)), key=len, default=None)
     return longest if longest is None or _NO_CLOSING_QUOTE.fullmatch(longest) else f'{longest}"'
 
@@ -315,6 +307,8 @@ def filters_by_argument(query: JobQuery) -> bool:
 def possible_states(query: JobQuery) -> list[State]:
     """Return the states in which a job may match a valid query, so that a scan can skip the other states."""
     states = [state for state in (PENDING_STATES if query.pending else State) if query.state in (None, state)]
+    if query.error:  # A job that has succeeded has no last error.
+        states = [state for state in states if state is not State.SUCCEEDED]
     for clause in parse_search(query.search or ""):
         if all(term.field == "state" for term in clause):
             states = [state for state in states if any((term.value == state) != term.excluded for term in clause)]

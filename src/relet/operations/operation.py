@@ -50,6 +50,10 @@ class Input(msgspec.Struct, forbid_unknown_fields=True):
     """
 
 
+class TaskFilter(Input):
+    """An input whose filters `task` and `search` accept the last part of a task's name."""
+
+
 class EnqueuedHandle(Protocol):
     """A protocol for the job handle that an enqueue returns. It has only the attributes that this package uses."""
 
@@ -150,6 +154,8 @@ class Invocation(msgspec.Struct):
 
     With `dry_run`, it is called for each object that would change.
     """
+    on_progress: Callable[[int, int], object] | None = None
+    """A callback for long searches and changes. It gets the numbers of jobs searched and changed since its last call."""
     confirmed_ids: Container[str] | None = None
     """The ids that the user has confirmed. If this is set, an action on many items changes only these."""
     loaded: Callable[[], Mapping[str, Any]] | None = None
@@ -175,6 +181,12 @@ class Invocation(msgspec.Struct):
         """
         if self.release_store is not None:
             self.release_store()
+
+    def report_progress(self, *, searched: int = 0, changed: int = 0) -> None:
+        """Report a finished step of a long search or change, and call `yield_connection`."""
+        if self.on_progress is not None:
+            self.on_progress(searched, changed)
+        self.yield_connection()
 
     def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
         """Enqueue a job by task name."""

@@ -14,8 +14,8 @@ from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
 from relet.formats.redact import redact, redact_json
 from relet.formats.textsafe import clip, describe, storable
 from relet.operations.input_advice import NOT_VALID, field_advice
-from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation
-from relet.operations.stored_names import TaskFilter, with_full_task_names
+from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation, TaskFilter
+from relet.operations.stored_names import with_full_task_names
 from relet.operations.visitor import Visitor
 from relet.records.output import to_output
 from relet.store.db.db_connection import SelfDeadlock

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
 
 from relet.formats.field_errors import checking_field
 from relet.formats.names import queue_name
+from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import parse_partial_rule
+from relet.operations.scan import windows
 from relet.records.formatting import parse_future_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.rules.limits.limits import QueueRule, tenant_of, weight_of
+from relet.store.port.page import Window
 from relet.store.port.store import Store
 
 PURGE_BATCH_SIZE = 1_000
@@ -137,11 +141,23 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
         return Purged(name, row.ready + row.scheduled + row.waiting)
     purged = 0
     with bulk.counting(call) as count:
-        while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE):
-            purged += more
-            count(more)
-            call.yield_connection()
-    return Purged(name, purged)
+        # A job can move to a state that was already purged, so repeat until a pass finds nothing.
+        while True:
+            before_pass = purged
+            for more in _purge_once(call, name):
+                purged += more
+                count(more)
+            if purged == before_pass:
+                return Purged(name, purged)
+
+
+def _purge_once(call: Invocation, name: str) -> Iterator[int]:
+    """Purge the queue's jobs in each state, and yield the number that each transaction has cancelled."""
+    ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
+    for window in chain(windows(call.store, State.WAITING), windows(call.store, State.SCHEDULED), [ready]):
+        while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window):
+            yield more
+            call.report_progress(changed=more)
 
 
 class ShareList(Record, frozen=True):

@@ -88,7 +88,7 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
                 else:
                     yield bulk.refused(id_text(row.id), "a newer job with the same unique key replaces it", row.state)
 
-    return bulk.apply_in_batches(call, jobs, copy_batch, rule.preview, dry_run=params.dry_run)
+    return bulk.apply_in_batches(call, bulk.in_parts(jobs), copy_batch, rule.preview, dry_run=params.dry_run)
 
 
 def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change]:
@@ -185,7 +185,7 @@ def retry_many(call: Invocation, params: RetryJobs) -> Retries:
 
     changes = bulk.apply_in_batches(
         call,
-        oldest_first(select_jobs(call, params, RETRY)),
+        bulk.in_parts(oldest_first(select_jobs(call, params, RETRY))),
         retry_batch,
         RETRY.preview,
         dry_run=params.dry_run,

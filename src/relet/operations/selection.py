@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeVar
 
+import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
 
-from relet.errors import NotFound
+from relet.errors import NotFound, UsageError
 from relet.formats.ids import as_uuid, id_text
 from relet.formats.moment import from_at_or_none
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk
-from relet.operations.bulk import Changes
+from relet.operations.bulk import Changes, Part
 from relet.operations.matching import JobQuery, Matcher, build_matcher
 from relet.operations.operation import Id, Ids, Input, Invocation
+from relet.operations.scan import Page, scan_jobs
 from relet.records.jobs import Change
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
-PAGE_SIZE = 500
+T = TypeVar("T")
+
+Cursor = Annotated[str, msgspec.Meta(pattern=f"^({'|'.join(State)}):([0-9a-f]{{32}})?$")]
+"""A position in the search of a bulk change: a state, and the job id below which the search of that state continues."""
 Step = Callable[[bytes], State | None]
 """A function that changes one job and returns the state that the job had before, or None if it does not exist."""
 BatchStep = Callable[[list[bytes]], Mapping[bytes, State | None]]
@@ -41,6 +45,8 @@ class ManyJobs(JobQuery, kw_only=True):
     all: bool = False
     """Select all jobs. Required when there are neither ids nor filters."""
     dry_run: bool = False
+    cursor: Cursor | None = None
+    """The `next` of a response that ran out of time, to continue its search."""
 
 
 class SelectedJob(NamedTuple):
@@ -114,13 +120,14 @@ def change_many(
     """
     selected = select_jobs(call, params, rule)
     if spare_undo and params.ids is None and not params.task:
-        selected = (job for job in selected if not is_undo(call.store, job.row))
+        selected = (
+            Part([job for job in part.items if not is_undo(call.store, job.row)], part.cursor) for part in selected
+        )
     if in_order:
-        selected = oldest_first(selected)
+        selected = bulk.in_parts(oldest_first(selected))
 
     def change_batch(batch: list[SelectedJob]) -> Iterator[Change]:
-        # A job that changed state during the scan may appear twice.
-        job_ids = list(dict.fromkeys(job.id for job in batch))
+        job_ids = [job.id for job in batch]
         states = change(job_ids)
         return (rule.result(job_id, states.get(job_id)) for job_id in job_ids)
 
@@ -143,34 +150,58 @@ def change_each(call: Invocation, params: ManyJobs, rule: StateRule, change: Ste
     return bulk.apply_to_each(call, selected, change_job, rule.preview, dry_run=params.dry_run)
 
 
-def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator[SelectedJob]:
+def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator[Part[SelectedJob]]:
     """Return the selected jobs. Raises UsageError if the input has no ids, filters or `all`."""
     bulk.require_selection(params, JobQuery)
     if params.ids is None:
-        return _matching_jobs(call, build_matcher(lambda: call.store, params), rule.states)
+        return _matching_jobs(call, build_matcher(lambda: call.store, params), rule.states, params.cursor)
     # All ids are parsed first, so that an invalid id fails the call before anything is changed.
     job_ids = dict.fromkeys([as_uuid(text).bytes for text in params.ids])
     rows = call.store.insights.jobs_by_id(list(job_ids))
-    return (SelectedJob(job_id, rows.get(job_id)) for job_id in job_ids)
+    return bulk.in_parts([SelectedJob(job_id, rows.get(job_id)) for job_id in job_ids])
 
 
-def oldest_first(jobs: Iterable[SelectedJob]) -> list[SelectedJob]:
+def oldest_first(parts: Iterable[Part[SelectedJob]]) -> list[SelectedJob]:
     """Sort jobs oldest first, so that they keep their order when an action requeues them.
 
     Arguments, results and errors are dropped from the rows to save memory.
     """
+    jobs = (job for part in parts for job in part.items)
     rows = {job.id: job.row and job.row._replace(args="", result=None, error=None) for job in jobs}
     return [SelectedJob(job_id, rows[job_id]) for job_id in sorted(rows)]
 
 
-def _matching_jobs(call: Invocation, matcher: Matcher, states: Sequence[State]) -> Iterator[SelectedJob]:
+def _matching_jobs(
+    call: Invocation, matcher: Matcher, states: Sequence[State], cursor: str | None
+) -> Iterator[Part[SelectedJob]]:
     """Yield the matching jobs, state by state. A job that changes state during the scan may be yielded twice."""
-    job_filter = matcher.store_filter
-    for state in states if job_filter.state is None else [job_filter.state] if job_filter.state in states else []:
-        before: bytes | None = None
-        while page := call.store.insights.jobs(replace(job_filter, state=state, before=before, limit=PAGE_SIZE)):
-            yield from (SelectedJob(row.id, row) for row in page if matcher.matches(row))
-            before = page[-1].id
+    states = [state for state in states if matcher.store_filter.state in (None, state)]
+    before = None
+    if cursor is not None:
+        first, before = read_cursor(cursor, states)
+        states = states[states.index(first) :]
+    for state in states:
+        for part in parts_of(call, scan_jobs(call.store, matcher, state, before), state, before):
+            yield Part([SelectedJob(row.id, row) for row in part.items], part.cursor)
+        before = None
+
+
+def parts_of(call: Invocation, pages: Iterable[Page[T]], state: State, before: bytes | None) -> Iterator[Part[T]]:
+    """Give each page of a scan that began at `before` the cursor that finds it again, and report the progress."""
+    for page in pages:
+        call.report_progress(searched=page.searched)
+        yield Part(page.rows, f"{state}:{(before or b'').hex()}")
+        before = page.before
+
+
+def read_cursor(cursor: str, states: Sequence[State]) -> tuple[State, bytes | None]:
+    """Return the state and the id of a `Cursor`. Raises UsageError if the action does not search that state."""
+    state, _, before = cursor.partition(":")
+    if state not in states:
+        raise UsageError(
+            "This cursor belongs to another request, so nothing was done. Repeat that request with it, or omit it."
+        )
+    return State(state), bytes.fromhex(before) or None
 
 
 def require_job(store: Store, text: str) -> JobRow:

@@ -8,13 +8,11 @@ from itertools import islice
 from relet.errors import NotFound, UsageError
 from relet.formats.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
 from relet.operations.not_found import look_up
+from relet.operations.scan import windows
 from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE, next_id
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
-
-SCAN_WINDOW = 50_000
-"""The number of jobs that one query scans when searching by the last digits of an id. No index supports that search."""
 
 
 def resolve_job_id(store: Store, text: str) -> str:
@@ -24,7 +22,7 @@ def resolve_job_id(store: Store, text: str) -> str:
     """
     if external := find_by_external_id(store.insights, text):
         return id_text(external[0])
-    return look_up(store, lambda: _only("job", text, find_jobs(store.insights, _parse(text))))
+    return look_up(store, lambda: _only("job", text, find_jobs(store, _parse(text))))
 
 
 def resolve_dead_letter_id(store: Store, text: str) -> str:
@@ -38,7 +36,7 @@ def resolve_dead_letter_id(store: Store, text: str) -> str:
         return [row.job_id for row in insights.dead(DeadFilter(resolved=None, before=before, limit=2))]
 
     def ending() -> Iterator[bytes]:
-        return filter(insights.dead_letter, _jobs_ending(insights, short))
+        return filter(insights.dead_letter, _jobs_ending(store, short))
 
     return look_up(store, lambda: _only("dead letter", text, _find(short, newest, ending())))
 
@@ -66,8 +64,9 @@ def find_by_external_id(insights: Insights, text: str) -> list[bytes]:
     return insights.jobs_by_external_id(text, 1) if text and text.isprintable() else []
 
 
-def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:
+def find_jobs(store: Store, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:
     """Return the ids of up to two jobs that match a shortened id. Search newest first, until `has_time()` is false."""
+    insights = store.insights
     if len(short.digits) == ID_DIGITS:
         whole = bytes.fromhex(short.digits)
         return [row.id] if (row := insights.job(whole) or insights.job_by_alias(whole)) else []
@@ -75,7 +74,7 @@ def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] =
     def newest(before: bytes | None) -> list[bytes]:
         return [row.id for row in insights.jobs(JobFilter(before=before, limit=2))]
 
-    return _find(short, newest, _jobs_ending(insights, short, has_time))
+    return _find(short, newest, _jobs_ending(store, short, has_time))
 
 
 def _find(short: ShortId, newest: Callable[[bytes | None], list[bytes]], ending: Iterator[bytes]) -> list[bytes]:
@@ -91,16 +90,14 @@ def _find(short: ShortId, newest: Callable[[bytes | None], list[bytes]], ending:
     return found if found or first == last or not short.may_be_end else list(islice(ending, 2))
 
 
-def _jobs_ending(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> Iterator[bytes]:
-    before = None
-    while True:
-        least = insights.window(before, SCAN_WINDOW)
-        found = list(filter(short.matches, insights.job_ids_ending(short.digits[-SHOWN_DIGITS:], least, before)))
+def _jobs_ending(store: Store, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> Iterator[bytes]:
+    """Yield the ids that end with these digits. No index supports that search."""
+    for _, least, before, _ in windows(store, None):
+        found = list(filter(short.matches, store.insights.job_ids_ending(short.digits[-SHOWN_DIGITS:], least, before)))
         yield from found
         # Stop at the first match: twelve hex digits are 48 random bits, so a second match is very unlikely.
-        if least is None or (found and len(short.digits) >= SHOWN_DIGITS) or not has_time():
+        if (found and len(short.digits) >= SHOWN_DIGITS) or not has_time():
             return
-        before = least
 
 
 def _parse(text: str) -> ShortId:

@@ -5,14 +5,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.operations.operation import Input, Invocation
+from relet.operations.matching import PENDING_STATES, Matcher
+from relet.operations.operation import Invocation, TaskFilter
+from relet.operations.scan import SCAN_WINDOW, scan_jobs
 from relet.rules.monitoring.search import Term, format_search, parse_search
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
-
-
-class TaskFilter(Input):
-    """An input whose filters `task` and `search` accept the last part of a task's name."""
 
 
 def stored_names(store: Store) -> dict[str, set[str]]:
@@ -40,8 +38,20 @@ def _full_name(call: Invocation, name: str) -> str:
         return name
     known = stored_names(call.store)["task"] | {*call.loaded_tasks}
     full_names = sorted(task for task in known if task.endswith(f".{name}"))
-    if not full_names or name in known or call.store.insights.jobs(JobFilter(task=name, limit=1)):
+    if not full_names or name in known or _has_jobs(call.store, name):
         return name
     if len(full_names) > 1:
         raise UsageError(f"More than one task is called {name!r}: {', '.join(full_names)}. Use the full name.")
     return full_names[0]
+
+
+def _has_jobs(store: Store, task: str) -> bool:
+    """Return whether a task without metrics has jobs.
+
+    Each page of a list asks this, so it must not read all finished jobs. The metrics name the tasks of the older ones.
+    """
+    matcher = Matcher(JobFilter(task=task), [])
+    newest = next(scan_jobs(store, matcher, None, limit=1, first_window=SCAN_WINDOW))
+    if newest.rows or newest.before is None:
+        return bool(newest.rows)
+    return any(page.rows for state in PENDING_STATES for page in scan_jobs(store, matcher, state, limit=1))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -16,11 +17,12 @@ from relet.errors import NotFound, StoreError
 from relet.formats.moment import time_text
 from relet.formats.suggest import find_task
 from relet.job.state import State
-from relet.operations.dead import require_dead_letter
+from relet.operations.dead import MAX_COUNT, require_dead_letter
 from relet.operations.doctor.health import health_of
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import convert_input
 from relet.operations.registry import BY_NAME
+from relet.operations.scan import count_dead, scan_dead
 from relet.operations.selection import require_job
 from relet.operations.status import read_status
 from relet.operations.visitor import Visitor
@@ -317,8 +319,9 @@ def _dead_letters_json(store: Store, dead_filter: DeadFilter) -> dict[str, Any]:
         queue: {"total": total, "resolved": resolved, "unresolved": total - resolved}
         for queue, total, resolved in store.insights.dead_stats()
     }
-    jobs = [_dead_letter_json(row) for row in store.insights.dead(dead_filter)]
-    return {"success": True, "jobs": jobs, "count": store.insights.dead_count(dead_filter), "stats": stats}
+    rows = (row for page in scan_dead(store, dead_filter) for row in page.rows)
+    jobs = [_dead_letter_json(row) for row in islice(rows, dead_filter.limit)]
+    return {"success": True, "jobs": jobs, "count": count_dead(store, dead_filter, MAX_COUNT), "stats": stats}
 
 
 def _dead_letter_json(row: DeadRow) -> dict[str, Any]:

@@ -59,14 +59,10 @@ ALLOWED_SCANS = {
     "queue_scheduled": {"relet_scheduled"},
     "queue_waiting": {"relet_waiting"},
     "queue_dead": {"relet_dead"},
-    "dead_count": {"d"},
     "dead_unresolved": {"relet_dead"},
     "dead_stats": {"relet_dead"},
     "dead_failures": {"relet_dead"},
     "health_facts": {"relet_dead", "w", "u", "q"},
-    # These statements scan in due order until they have found enough jobs of the queue.
-    "purge_lock_scheduled": {"s"},
-    "purge_lock_waiting": {"w"},
 }
 
 

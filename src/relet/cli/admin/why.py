@@ -75,7 +75,7 @@ def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
     name = tasks[0] if name not in known[noun] and len(tasks) == 1 else name
     lines: list[str] = []
     for state in (State.READY, State.WAITING, State.SCHEDULED, State.RUNNING):
-        for job in host.perform(jobs.ls, **{noun: name}, state=state.value, limit=1).jobs:
+        for job in host.collect_pages(jobs.ls, lambda page: page.jobs, **{noun: name}, state=state.value, limit=1):
             lines.append(f"The newest {state} job of {noun} {name} is {job.id}.")
             lines += (f"  {line}" for line in to_output(host.perform(why, id=str(job.id)))["why"])
     if not lines and name in known[noun]:

@@ -37,6 +37,7 @@ T = TypeVar("T")
 
 SHARED_BLOCKS = (
     "job_rows",
+    "may_mention",
     "needed_by",
     "flow_mark",
     "events_since_at",

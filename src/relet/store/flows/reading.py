@@ -12,7 +12,7 @@ from relet.store.db.db_connection import DbConnection, Row, Tx
 from relet.store.db.script import run_script
 from relet.store.flows.undo_conflicts import undo_ahead_of, unfinished_descendant
 from relet.store.port.flows import FlowFilter, FlowRow
-from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
+from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, page_size
 
 _ABANDONED = 2
 """The value of the column `flow.released` that marks a flow whose undo was never completed.
@@ -51,12 +51,18 @@ class FlowReading:
             page = tx.all(
                 "flow_page",
                 before=wanted.before or LAST_ID,
+                least=wanted.least or FIRST_ID,
                 task=wanted.task,
                 done=int(wanted.finished),
                 name_like=re.sub("[!%_]", r"!\g<0>", wanted.waiting_for).replace("*", "%"),
                 limit=page_size(wanted.limit),
             )
             return flows_among(tx, [job_id for (job_id,) in page])
+
+    def flow_window(self, before: bytes | None, count: int) -> bytes | None:
+        with self._db.read() as tx:
+            rows = tx.all("flow_window", before=before or LAST_ID, n=count)
+        return rows[0][0] if rows else None
 
     def steps(self, job_id: bytes, *, only_open: bool = False) -> list[StepRow]:
         with self._db.read() as tx:

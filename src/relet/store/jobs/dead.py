@@ -45,7 +45,7 @@ from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
 from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
 from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_after_retry, restore_dependents
-from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, like_pattern, page_size
+from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
 ERROR_PAGE_SIZE = 1_000
@@ -414,7 +414,8 @@ class DeadLetterReading(StoreMethods):
                     "dead_letter", [{"job_id": job_id} for job_id in islice(_matching_job_ids(tx, wanted), size)]
                 )
             else:
-                rows = tx.all("dead_page", before=before, limit=size, **_conditions(wanted))
+                text_like = like_pattern(wanted.mentions)
+                rows = tx.all("dead_page", before=before, limit=size, text_like=text_like, **_conditions(wanted))
             return [_dead_row(row) for row in rows]
 
     def dead_count(self, wanted: DeadFilter, cap: int = 100_000) -> int:
@@ -422,8 +423,8 @@ class DeadLetterReading(StoreMethods):
             return int(self._read_rows("dead_unresolved", cap=cap)[0][0])
         with self._db.read() as tx:
             if _filters_by_error(wanted):
-                return sum(1 for _ in islice(_matching_job_ids(tx, replace(wanted, before=None)), cap))
-            return int(tx.all("dead_count", cap=cap, **_conditions(wanted))[0][0])
+                return sum(1 for _ in islice(_matching_job_ids(tx, wanted), cap))
+            return int(tx.all("dead_count", before=wanted.before or LAST_ID, cap=cap, **_conditions(wanted))[0][0])
 
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
         return self._read_rows("dead_failures", task=task, queue=queue, cap=cap)
@@ -469,6 +470,7 @@ def _conditions(query: DeadFilter) -> dict[str, Any]:
         "failed_after": ANY_TIME if query.failed_after is None else query.failed_after,
         "failed_before": ANY_TIME if query.failed_before is None else query.failed_before,
         "resolved": -1 if query.resolved is None else int(query.resolved),
+        "least": query.least or FIRST_ID,
     }
 
 

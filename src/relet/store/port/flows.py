@@ -195,6 +195,8 @@ class FlowFilter(msgspec.Struct, frozen=True):
     finished: bool = False
     """Whether to include flows that succeeded or were cancelled. Dead flows are always listed."""
     before: bytes | None = None
+    least: bytes | None = None
+    """The lowest job id to search. `flow_window` finds it."""
     limit: int = 50
 
 
@@ -397,6 +399,10 @@ class FlowInsights(Protocol):
 
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:
         """Return a page of flows, newest first. The jobs that undo flows are not included."""
+        ...
+
+    def flow_window(self, before: bytes | None, count: int) -> bytes | None:
+        """Return the id at which a search must stop to scan only `count` flows, as `Insights.window` does for jobs."""
         ...
 
     def steps(self, job_id: bytes, *, only_open: bool = False) -> list[StepRow]:

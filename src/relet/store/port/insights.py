@@ -202,7 +202,7 @@ class Insights(
         ...
 
     def dead_count(self, wanted: DeadFilter, cap: int = 100_000) -> int:
-        """Count the dead letters that match the filter, up to `cap`. The filter's `before` and `limit` are ignored."""
+        """Count the dead letters that match the filter, up to `cap`. The filter's `limit` is ignored."""
         ...
 
     def dead_stats(self, cap: int = 100_000) -> list[tuple[str, int, int]]:

@@ -2,13 +2,28 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import msgspec
+
+from relet.job.state import State
 
 FIRST_ID = bytes(16)
 LAST_ID = b"\xff" * 16
 ANY_TEXT = ""
 ANY_TIME = -1
 MAX_PAGE_SIZE = 1_000
+
+
+class Window(NamedTuple):
+    """A range of job ids that is small enough for one statement: `least <= id < before`. None is an open end."""
+
+    state: State | None
+    """The state whose jobs were counted to find the range, or None for all states."""
+    least: bytes | None
+    before: bytes | None
+    size: int
+    """About how many such jobs the range holds. The last range of a scan may hold fewer."""
 
 
 class SearchResult(msgspec.Struct, frozen=True):

@@ -462,5 +462,9 @@ class DeadFilter(msgspec.Struct, frozen=True):
     failed_after: int | None = None
     failed_before: int | None = None
     resolved: bool | None = False
+    mentions: str | None = None
+    """A hint for listing, as in `JobFilter`. A count ignores it."""
     before: bytes | None = None
+    least: bytes | None = None
+    """The lowest job id to search, as in `JobFilter`."""
     limit: int = 50

@@ -69,17 +69,18 @@ for update of c skip locked;
 -- name: purge_lock_waiting
 -- Lock and return the waiting jobs of a queue that is being purged (primary key). Undo jobs of flows are spared, and
 -- jobs that another transaction is moving are skipped.
-select w.job_id, w.flags from relet.waiting w where w.queue = :queue and w.flags & 1024 = 0 order by w.job_id limit :limit
+select w.job_id, w.flags from relet.waiting w
+where w.job_id < :before and w.job_id >= :least and w.queue = :queue and w.flags & 1024 = 0 order by w.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_scheduled
--- Do the same as `purge_lock_waiting` for scheduled jobs, earliest due time first (index scheduled_due).
+-- Do the same as `purge_lock_waiting` for scheduled jobs (primary key).
 select s.job_id, s.flags from relet.scheduled s
-where s.run_at is not null and s.queue = :queue and s.flags & 1024 = 0 order by s.run_at, s.job_id limit :limit
+where s.job_id < :before and s.job_id >= :least and s.queue = :queue and s.flags & 1024 = 0 order by s.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_ready
--- Do the same as `purge_lock_waiting` for ready jobs, from the front of the queue (primary key).
+-- Do the same as `purge_lock_waiting` for ready jobs, from the front of the queue (primary key). No range of ids is needed.
 select r.job_id, r.flags from relet.ready r where r.queue = :queue and r.flags & 1024 = 0 order by r.rank, r.seq limit :limit
 for update skip locked;
 

@@ -64,7 +64,7 @@ where job_id = :job_id;
 select d.job_id, j.task, j.queue, j.args, d.reason, d.error, d.stack, d.epoch, d.attempt, d.crashes,
        d.failed_at, d.resolved, d.resolved_at, d.resolved_by, d.notes
 from relet.dead d lookup join relet.job j on j.id = d.job_id
-where d.job_id < :before
+where d.job_id < :before and d.job_id >= :least and relet.may_mention()
   and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:reason = '' or d.reason = :reason)
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
   and (:resolved = -1 or d.resolved = :resolved)
@@ -81,7 +81,7 @@ where d.job_id = :job_id;
 -- Return only the id, task and error of the matching dead letters.
 select d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
 from relet.dead d
-where d.job_id < :before and (:reason = '' or d.reason = :reason)
+where d.job_id < :before and d.job_id >= :least and (:reason = '' or d.reason = :reason)
   and (:task = '' or :task = coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id)))
   and (:queue = '' or :queue = coalesce(d.queue, (select j.queue from relet.job j where j.id = d.job_id)))
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
@@ -109,7 +109,7 @@ select count(*) from (select 1 from relet.dead where resolved = 0 limit :cap) fo
 -- filter.
 select count(*) from (
     select 1 from relet.dead d
-    where (:reason = '' or d.reason = :reason)
+    where d.job_id < :before and d.job_id >= :least and (:reason = '' or d.reason = :reason)
       and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
       and (:resolved = -1 or d.resolved = :resolved)
       and (:task = '' or :task = (select j.task from relet.job j where j.id = d.job_id))

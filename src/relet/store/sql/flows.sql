@@ -249,7 +249,7 @@ from relet.flow f join relet.job j on j.id = f.job_id where f.job_id = :job_id a
 -- name: flow_page
 -- Return a page of flows, newest first (primary key, backwards). '' matches any text.
 select f.job_id from relet.flow f
-where f.job_id < :before and f.undoes is null
+where f.job_id < :before and f.job_id >= :least and f.undoes is null
   and (select count(*) from relet.job j where j.id = f.job_id and (:task = '' or j.task = :task)) = 1
   and (:done = 1 or (select e.job_id from relet.finished e where e.job_id = f.job_id) is null)
   and (:name_like = '' or exists (
@@ -257,6 +257,10 @@ where f.job_id < :before and f.undoes is null
       where s.job_id = f.job_id and s.round = f.round and s.kind = 'wait' and s.state = 'open'
         and (lower(s.name) like lower(:name_like) escape '!' or lower(s.name) like '$each:' || lower(:name_like) escape '!')))
 order by f.job_id desc limit :limit;
+
+-- name: flow_window
+-- Return the id that comes `:n` flows after `:before`, going backwards (primary key).
+select job_id from relet.flow where job_id < :before order by job_id desc limit 1 offset :n;
 
 -- name: step_all
 select s.job_id, s.round, s.name, s.key, s.seq, s.kind, s.state, s.started_at, s.ended_at, s.due_at, s.tries, s.doubt,

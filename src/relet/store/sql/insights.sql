@@ -11,9 +11,7 @@
 with fitting as not materialized (
     select j.id, j.task, j.queue from relet.job j
     where (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
-      -- Escaped or encrypted values may contain the text too.
-      and (:text_like = '%' or j.args like :text_like escape '!' or j.options like :text_like escape '!'
-           or j.args like '%\%' escape '!' or j.options like '%\%' escape '!' or j.args like '{ "$encrypted"%')
+      and relet.may_mention()
 ),
 page(id) as materialized (
     select id from (
@@ -89,6 +87,14 @@ page(id) as materialized (
         order by p.job_id desc limit :limit) ended
 )
 relet.job_rows();
+
+-- name: may_mention
+-- A shared block that tests whether the JSON of the job `j` may contain the text of the pattern `:text_like`. That text
+-- has no quotes, backslashes or control characters inside, so only encryption and the escapes \u and \/ can hide it.
+-- Other escapes must not count, because the metadata of every Celery job has escaped quotes.
+(:text_like = '%' or j.args like :text_like escape '!' or j.options like :text_like escape '!'
+ or j.args like '%\u%' escape '!' or j.options like '%\u%' escape '!' or j.args like '{ "$encrypted"%'
+ or (:text_like like '%/%' and (j.args like '%\/%' escape '!' or j.options like '%\/%' escape '!')));
 
 -- name: insight_job
 -- Return one job by its id.

@@ -32,7 +32,7 @@ async def redirect_to_job(layout: Layout, page: Page, request: Request, visitor:
             return [job_id for job_id in external if id_text(job_id) != text]
         if text.isprintable() and (members := members_of(insights, text, 1)):  # Its timeline shows the others.
             return [job_id for job_id in members if id_text(job_id) != text and insights.job(job_id)]
-        return find_jobs(insights, short, lambda: clock.steady() < deadline) if short else []
+        return find_jobs(page_request.call.store, short, lambda: clock.steady() < deadline) if short else []
 
     found = await layout.read(visitor, find)
     return redirect_with_flash(request, f"{ROOT}/jobs/{id_text(found[0])}") if len(found) == 1 else None
