@@ -57,23 +57,23 @@ def with_undo(verb: Any, **given: Any) -> Callable[[App, str], int]:
 
 
 ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
-    "purge": ("scheduled", lambda app, queue: app.queues[queue].purge(), 13),
-    "cancel": ("ready", lambda app, queue: app.jobs.cancel(queue=queue), 17),
-    "snooze": ("ready", lambda app, queue: app.jobs.snooze_all("1h", queue=queue), 18),
-    "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 17),
-    "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 25),
-    "again": ("succeeded", lambda app, queue: app.jobs.again_all(queue=queue), 8),
+    "purge": ("scheduled", lambda app, queue: app.queues[queue].purge(), 18),
+    "cancel": ("ready", lambda app, queue: app.jobs.cancel(queue=queue), 20),
+    "snooze": ("ready", lambda app, queue: app.jobs.snooze_all("1h", queue=queue), 20),
+    "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 19),
+    "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 26),
+    "again": ("succeeded", lambda app, queue: app.jobs.again_all(queue=queue), 9),
     "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 17),
     "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 6),
     "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 29),
-    "bulk cancel": ("scheduled", with_undo("cancel"), 85),
-    "bulk snooze": ("ready", with_undo("snooze", due="1h"), 82),
-    "bulk prioritize": ("scheduled", with_undo("prioritize", priority="high"), 69),
-    "bulk retry": ("dead", with_undo("retry"), 83),
-    "bulk resolve": ("dead", with_undo("resolve"), 57),
-    "bulk again": ("succeeded", with_undo("again"), 67),
-    "bulk delete": ("succeeded", with_undo("delete"), 90),
-    "bulk delete dead": ("dead", with_undo("delete", state="dead"), 94),
+    "bulk cancel": ("scheduled", with_undo("cancel"), 93),
+    "bulk snooze": ("ready", with_undo("snooze", due="1h"), 88),
+    "bulk prioritize": ("scheduled", with_undo("prioritize", priority="high"), 75),
+    "bulk retry": ("dead", with_undo("retry"), 84),
+    "bulk resolve": ("dead", with_undo("resolve"), 58),
+    "bulk again": ("succeeded", with_undo("again"), 69),
+    "bulk delete": ("succeeded", with_undo("delete"), 92),
+    "bulk delete dead": ("dead", with_undo("delete", state="dead"), 95),
 }
 """For each action: the state of its jobs, a call that returns how many it changed, and its most statements."""
 

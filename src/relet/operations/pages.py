@@ -41,4 +41,4 @@ def paginate(
         yield from items(page)
         if page.next is None:
             return
-        params[cursor], limit = page.next, None if limit is None else limit - len(items(page))
+        params[cursor], limit = str(page.next), None if limit is None else limit - len(items(page))
