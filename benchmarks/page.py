@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.report import PAGE_GROUPS, conditions
 from relet import __version__
-from tests.support.pages import FIGURES, README, ROOT, between_marks, save_tables
+from tests.support.pages import FIGURES, PRODUCTION, README, ROOT, between_marks, save_tables
 
 RESULTS = ROOT / "build" / "figures"
 COMMANDS = {
@@ -23,12 +23,13 @@ COMMANDS = {
     "peers": ("benchmarks.peers",),
     "flows": ("benchmarks.peers.flows",),
     "features": ("benchmarks", "--only", ",".join(PAGE_GROUPS)),
+    "storage": ("benchmarks.storage",),
     "cluster": ("benchmarks.cluster", "60000"),
     "soak": ("tests.soak",),
 }
 """The modules to run, with their arguments. Each saves its tables to the file that `--tables` names."""
-OTHER_PAGES = {"headlines": README, "peer-context": ROOT / "benchmarks" / "peers" / "README.md"}
-"""The pages of the tables that are not in the manual."""
+OTHER_PAGES = {"headlines": README, "storage": PRODUCTION, "peer-context": ROOT / "benchmarks" / "peers" / "README.md"}
+"""The pages of the tables that are not on the page of benchmarks."""
 PROGRAMS = ("redis-server", "etcd", "node")
 
 

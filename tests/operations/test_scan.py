@@ -39,6 +39,7 @@ QUERIES: list[dict[str, Any]] = [
     {"customer": "7"},
     {"args": ["customer=acme"], "pending": True},
     {"since": "1h"},
+    {"worker": WORKER},
     {"error": "declined"},
     {"text": "acme"},
     {"search": "customer:acme queue:default"},

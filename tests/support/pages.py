@@ -7,6 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
 README = ROOT / "README.md"
+PRODUCTION = ROOT / "docs" / "how-to" / "production.md"
 FIGURES = ROOT / "docs" / "reference" / "figures.md"
 
 

@@ -307,6 +307,8 @@ def filters_by_argument(query: JobQuery) -> bool:
 def possible_states(query: JobQuery) -> list[State]:
     """Return the states in which a job may match a valid query, so that a scan can skip the other states."""
     states = [state for state in (PENDING_STATES if query.pending else State) if query.state in (None, state)]
+    if query.worker:  # Reading the tables of these states is much cheaper than looking up each job in them.
+        states = [state for state in states if state not in PENDING_STATES]
     if query.error:  # A job that has succeeded has no last error.
         states = [state for state in states if state is not State.SUCCEEDED]
     for clause in parse_search(query.search or ""):
