@@ -22,6 +22,7 @@ from relet.operations.python import iterate_items, run_and_collect
 from relet.operations.visitor import Role, Visitor
 from relet.store.jobs.listing import JobReading
 from relet.store.port.rows import DeadFilter, JobFilter, JobRow
+from relet.testing.manual_worker import ManualWorker
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop
 
@@ -39,7 +40,7 @@ QUERIES: list[dict[str, Any]] = [
     {"customer": "7"},
     {"args": ["customer=acme"], "pending": True},
     {"since": "1h"},
-    {"worker": WORKER},
+    {"worker": ManualWorker.worker},
     {"error": "declined"},
     {"text": "acme"},
     {"search": "customer:acme queue:default"},
