@@ -246,9 +246,12 @@ class StoreOverrideMixin(ConnectionMixin):
         return self._is_overridden and self.url == self._override_url
 
     def open_store(self) -> Store:
+        self._switch_if_called_by_test()
+        return super().open_store()
+
+    def _switch_if_called_by_test(self) -> None:
         if not self._is_overridden and (is_test_running() or is_unittest_on_stack()):
             self._switch_to_test_store()
-        return super().open_store()
 
     def _pin_store(self, worker: object) -> Callable[[], None]:
         """Keep the app from switching to an in-memory store by itself, until the returned function is called.

@@ -44,6 +44,8 @@ _thread: Any = import_module("celery.concurrency.thread")
 _state: Any = import_module("celery._state")
 _trace: Any = import_module("celery.app.trace")
 
+ZERO_MEANS_NO_TIMEOUT: bool = import_module("celery").VERSION[:2] < (5, 7)
+"""Whether `get(timeout=0)` waits without a limit."""
 TRACE_LOGGER: Any = _trace.logger
 """The logger to which Celery writes the result or the error of each task."""
 REQUEST_LOGGER = "celery.worker.request"
@@ -96,6 +98,16 @@ def backend_class(celery: Any) -> Any:
     """Return the class of the result backend, without creating one, which might connect."""
     by_url = import_module("celery.app.backends").by_url
     return by_url(celery.backend_cls or celery.conf.result_backend, celery.loader)[0]
+
+
+def known_outcome(result: Any) -> dict[str, Any] | None:
+    """Return the final state that an `AsyncResult` has already read, or None."""
+    return result._cache
+
+
+def set_outcome(result: Any, meta: dict[str, Any]) -> None:
+    """Give an `AsyncResult` its state. If that is final, the result keeps it and calls its callbacks."""
+    result._maybe_set_cache(meta)
 
 
 def select_queues(celery: Any, names: Iterable[str]) -> Mapping[str, Any]:

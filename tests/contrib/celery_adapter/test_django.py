@@ -281,3 +281,45 @@ def test_dead_letter_is_retried_after_the_main_process_has_lost_djangos_connecti
         until(lambda: app.job(dead.id).state.ended)
 
     assert notes(project) == ["second", "try"]
+
+
+GROUP_TASKS = """
+from celery import group
+
+@shared_task(atomic=True)
+def send_group(text):
+    group(note.si(text) for _ in range(3)).delay()
+    if text == "rolled-back":
+        raise ValueError
+"""
+SEND_GROUP = """
+import proj, django
+django.setup()
+from celery import group
+from django.db import connection, transaction
+from notes.tasks import note, send_group
+statements = []
+def record(execute, sql, *more):
+    statements.append(sql)
+    return execute(sql, *more)
+with transaction.atomic(), connection.execute_wrapper(record):
+    group(note.si("rolled-back") for _ in range(90)).delay()
+    transaction.set_rollback(True)
+print("few statements:", 0 < len(statements) < 30)
+with transaction.atomic():
+    group(note.si("joined") for _ in range(2)).delay()
+send_group.delay("rolled-back")
+send_group.delay("atomic")
+"""
+
+
+def test_members_of_a_group_share_the_statements_of_a_transaction(project):
+    (project.path / "notes" / "tasks.py").write_text(FILES["notes/tasks.py"] + GROUP_TASKS)
+    project.variables["MORE_APPS"] = "relet.contrib.django.atomic"
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+
+    assert "few statements: True" in project.python("-c", SEND_GROUP)
+
+    with project.running("-m", "relet", "worker", "-A", "proj", "--slots", "1"):
+        until(lambda: notes(project).count("atomic") == 3)
+    assert notes(project) == ["atomic"] * 3 + ["joined"] * 2

@@ -8,12 +8,15 @@ import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hin
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
-from relet.contrib.celery.canvas import related_ids
+from relet.contrib.celery.backend import GroupResult
+from relet.contrib.celery.canvas import is_member, related_ids
 from relet.contrib.celery.connection import Connection
+from relet.contrib.celery.group_writer import writing_groups
 from relet.contrib.celery.messages import SENDING, Sending
 from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.transport import Transport
 from relet.introspection.celery import restore_django_task_class, signals, unregister_pools
+from relet.runtime.forksafe import cached_property
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
 """The result backends in the store. `rpc` sends results through the broker, so it is replaced with the broker."""
@@ -54,6 +57,11 @@ class Celery(celery.Celery):
         self._relet_adapter.results.watch(backend)
         return backend
 
+    @cached_property
+    def GroupResult(self) -> Any:  # noqa: N802  # pyright: ignore[reportIncompatibleVariableOverride]  Celery's name
+        """The class of a group's result, as in Celery."""
+        return cast("Any", self).subclass_with_self(GroupResult)
+
     @property
     def pool(self) -> Any:
         """The pool of connections, as in Celery. It ends with the application, although kombu would keep both for ever."""
@@ -74,11 +82,16 @@ class Celery(celery.Celery):
         if not (more or options.get("producer") or options.get("connection") or signals.before_task_publish.receivers):
             options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
         has_new_id = not (more or options.get("task_id"))
-        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id, related_ids(options)))
+        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id, related_ids(options), is_member(options)))
         try:
             return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
         finally:
             SENDING.reset(token)
+
+    def producer_or_acquire(self, producer: Any = None) -> Any:
+        """Return a block with a producer, as Celery does. The members of a group in this block share their commits."""
+        block = cast("Any", super()).producer_or_acquire(producer)
+        return block if SENDING.get(None) else writing_groups(self._relet_adapter.bridge, block)
 
     def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
         """Return a connection that turns messages into jobs, unless `url` names another broker than the app's.

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, cast
 
 from relet.contrib.celery.bridge import KEEP_US, Bridge
+from relet.contrib.celery.waiting import Deadline, Meta, ResultPoller, read_outcomes
 from relet.formats.envelope import require_decrypted
-from relet.introspection.celery import backends, exceptions, results, states
+from relet.introspection.celery import backends, exceptions, known_outcome, results, set_outcome, states
 from relet.job.steps import FOREVER_US
-from relet.runtime.clock import MS, SECOND, pause
+from relet.runtime.clock import SECOND
 from relet.store.jobs.adapters import count_fields, take_lock
 from relet.store.port.adapters import celery_chord_key, counter_key
 
-POLL_SECONDS = 0.05
-SHORTEST_PAUSE_US = MS
 LAST_POSITION = 2**31
+CALLBACK_SHARE = 10
+"""A wait spends at most one part in this many on the callback that looks for a failed parent."""
 
 
 @dataclass
@@ -44,6 +45,7 @@ class Backend(backends.KeyValueStoreBackend):
     app: Any
     expires: float | None
     supports_autoexpire = True
+    supports_native_join = True
     is_failing_chord = False
     """True while Celery revokes the body of a failed chord. Each thread has its own backend."""
     _last_stored_key: bytes | None = None
@@ -78,8 +80,21 @@ class Backend(backends.KeyValueStoreBackend):
 
     def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
         names = [key.decode() for key in keys]
-        found = dict(self._bridge.read(lambda store: store.read_values(names)))
-        return [_from_text(found[name]) if name in found else None for name in names]
+        found = self.read_stored(names)
+        return [found.get(name) for name in names]
+
+    def read_stored(self, keys: Sequence[str]) -> dict[str, bytes]:
+        """Return the values of those keys that have one."""
+        return {key: _from_text(text) for key, text in self._bridge.read(lambda store: store.read_values(keys))}
+
+    def key_of(self, task_id: str) -> str:
+        """Return the key of a task's state."""
+        return cast("Any", self).get_key_for_task(task_id).decode()
+
+    def stores(self, result: Any) -> bool:
+        """Return whether this is the result of a single task, whose state is kept here. Each thread has its own backend."""
+        backend = result.backend if isinstance(result, results.AsyncResult) else None
+        return isinstance(backend, Backend) and backend.app is self.app
 
     def set(self, key: bytes, value: str | bytes) -> None:
         keep_us = round(self.expires * SECOND) if self.expires else FOREVER_US
@@ -91,49 +106,77 @@ class Backend(backends.KeyValueStoreBackend):
     def delete(self, key: bytes) -> None:
         self._bridge.delete(key.decode())
 
-    def wait_for_pending(self, result: Any, on_message: Callable[[Any], object] | None = None, **options: Any) -> Any:
+    def wait_for_pending(self, result: Any, on_message: Callable[[Meta], object] | None = None, **options: Any) -> Any:
         """Wait for a result. As with Redis, `on_message` gets its states, and a failed parent raises its own error."""
-        on_interval = options.pop("on_interval", None)
-        seen: Any = None
-
-        def poll() -> None:
-            nonlocal seen
-            if on_message and (meta := cast("Any", self).get_task_meta(result.id)) != seen and "task_id" in meta:
-                seen = meta
-                on_message(meta)
-            if on_interval:
-                on_interval()
-
-        options["interval"] = min(options.get("interval") or POLL_SECONDS, POLL_SECONDS)
-        try:
-            return backends.KeyValueStoreBackend.wait_for_pending(self, result, on_interval=poll, **options)
-        finally:
-            poll()
+        meta = self._poll_one(
+            result.id, options.get("timeout"), options.get("interval"), options.get("on_interval"), on_message
+        )
+        set_outcome(result, meta)
+        if on_interval := options.get("on_interval"):
+            on_interval()
+        return result.maybe_throw(propagate=options.get("propagate", True), callback=options.get("callback"))
 
     def wait_for(
         self,
         task_id: str,
         timeout: float | None = None,
         interval: float = 0.5,
-        no_ack: bool = True,
+        no_ack: bool = True,  # noqa: ARG002  Celery's signature
         on_interval: Callable[[], object] | None = None,
-    ) -> Any:
-        """Poll for a result, at first with pauses of a quarter of the time waited, and then at Celery's interval."""
+    ) -> Meta:
+        return self._poll_one(task_id, timeout, interval, on_interval, None)
+
+    def _poll_one(
+        self,
+        task_id: str,
+        timeout: float | None,
+        interval: float | None,
+        on_interval: Callable[[], object] | None,
+        on_message: Callable[[Meta], object] | None,
+    ) -> Meta:
         clock = self._bridge.app._real_clock
-        began = clock.steady()
-        waited_us = 0
-        while (pause_us := max(SHORTEST_PAUSE_US, waited_us // 4)) < interval * SECOND:
-            if timeout is not None and waited_us + pause_us >= timeout * SECOND:
-                break
-            if (meta := cast("Any", self).get_task_meta(task_id))["status"] in states.READY_STATES:
+        deadline = Deadline(clock, timeout, interval)
+        due_at = clock.steady()
+        seen = None
+        while True:
+            meta = cast("Any", self).get_task_meta(task_id)
+            if on_message and "task_id" in meta and repr(meta) != seen:  # Equal exceptions do not compare equal.
+                seen = repr(meta)
+                on_message(meta)
+            if meta["status"] in states.READY_STATES:
                 return meta
-            if on_interval:
+            if on_interval and (now := clock.steady()) >= due_at:  # It reads all the unfinished members of a chord.
                 on_interval()
-            pause(pause_us)
-            waited_us = clock.steady() - began
-        # Before Celery 5.7, a timeout of zero means none.
-        left = timeout and max(timeout - waited_us / SECOND, 1 / SECOND)
-        return backends.KeyValueStoreBackend.wait_for(self, task_id, left, interval, no_ack, on_interval)
+                due_at = now + CALLBACK_SHARE * (clock.steady() - now)
+            deadline.pause()
+
+    def iter_native(
+        self,
+        result: Any,
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        no_ack: bool = True,  # noqa: ARG002  Celery's signature
+        on_message: Callable[[Meta], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield the id and the final state of each member as it ends. As with Redis, a nested group yields its members."""
+        deadline = Deadline(self._bridge.app._real_clock, timeout, interval)
+        unfinished: list[Any] = []
+        others: list[Any] = []
+        for member in result.results:
+            if isinstance(member, results.ResultSet):
+                yield member.id, member.results
+            elif member.ignored:
+                yield member.id, {"status": states.PENDING, "result": None}
+            elif meta := known_outcome(member):
+                yield member.id, meta
+            else:
+                (unfinished if self.stores(member) else others).append(member)
+        for member, meta in ResultPoller(self, unfinished, on_message).poll_until_done(deadline, on_interval):
+            yield member.id, meta
+        for member in others:  # A `ResultSet` may also hold the results of another application.
+            member.get(deadline.left_seconds, propagate=False, disable_sync_subtasks=False)
+            yield member.id, known_outcome(member)
 
     def chord_error_from_stack(self, callback: Any, exc: Exception | None = None) -> Any:
         self.is_failing_chord = True
@@ -205,6 +248,23 @@ class Backend(backends.KeyValueStoreBackend):
             with results.allow_join_result():
                 return nested.join(timeout=self.app.conf.result_chord_join_timeout)
         return [value for *_, value in members]
+
+
+class GroupResult(results.GroupResult):
+    """The result of a group. It reads its members together when `get()` on a later step looks for their failures."""
+
+    backend: Any
+    results: Any
+
+    def maybe_throw(self, callback: Any = None, propagate: bool = True) -> None:
+        backend = self.backend
+        if callback is not None or not isinstance(backend, Backend):
+            results.GroupResult.maybe_throw(self, callback, propagate)
+            return
+        read_outcomes(backend, [each for each in self.results if backend.stores(each) and not known_outcome(each)])
+        for member in self.results:
+            if not backend.stores(member) or known_outcome(member):
+                member.maybe_throw(callback=None, propagate=propagate)
 
 
 def _counted_keys(group: str) -> list[str]:

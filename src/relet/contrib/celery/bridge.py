@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -115,12 +115,31 @@ class Bridge:
         """
         return not self.celery.relet_adapter.has_loader or self.app.settings.celery_join_transaction
 
-    def enqueue(self, job: NewJob) -> None:
-        """Write a job, in the caller's transaction if its task joins that. The jobs of an atomic task always do."""
-        if self.joins_transaction(job.task) or atomic_transaction():
-            _despite_outage(partial(self.app._enqueue_built_jobs, [job]))
+    def enqueue(self, jobs: Sequence[NewJob]) -> None:
+        """Write all jobs or none, in the caller's transaction if their tasks join that. They must agree on it."""
+        _despite_outage(partial(self.try_enqueue, jobs))
+
+    def try_enqueue(self, jobs: Sequence[NewJob]) -> None:
+        """Like `enqueue`, but without waiting for the end of an outage."""
+        if self.joins_now(jobs[0].task):
+            self.app._enqueue_built_jobs(jobs)
         else:
-            _despite_outage(partial(self.app._write_jobs, [job], self.blocking_transaction()))
+            self.app._write_jobs(jobs, self.blocking_transaction())
+
+    def joins_now(self, task: str) -> bool:
+        """Return whether a job of this task would join the caller's transaction. The jobs of an atomic task always do."""
+        return bool(self.joins_transaction(task) or atomic_transaction())
+
+    def waits_for_commit(self, task: str) -> bool:
+        """Return whether a new job of this task goes into the caller's transaction, given that one is open."""
+        is_forced = self.app._shared_store.transaction is not None or self.blocking_transaction() is not None
+        return is_forced or self.joins_now(task)
+
+    def writes_in_callers_thread(self) -> bool:
+        """Return whether no other thread may write the caller's jobs, as in a test that runs or discards them."""
+        app = self.app
+        app._switch_if_called_by_test()  # Another thread could not tell that it works for a test.
+        return app._is_overridden or app._when_enqueued is not None or app._shared_store.has_own_connection
 
     def joins_transaction(self, task: str) -> bool:
         """Return the task's option `relet_join_transaction`, or else the application's setting of that name."""

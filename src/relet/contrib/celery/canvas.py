@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -11,7 +11,9 @@ from relet.contrib.celery.bridge import Bridge
 from relet.errors import ReletError
 from relet.job.job import NewJob
 from relet.runtime.clock import DAY
-from relet.store.jobs.adapters import relate_job
+from relet.store.jobs.adapters import relate_jobs
+
+Signature = Mapping[str, Any]
 
 
 def related_ids(options: Mapping[str, Any]) -> tuple[str, ...]:
@@ -24,6 +26,12 @@ def related_ids(options: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(str(each) for each in _ids_in_options(options) if each))
 
 
+def is_member(options: Mapping[str, Any]) -> bool:
+    """Return whether these options send a member of a group, or the first step of a chain that is one."""
+    steps: list[Signature] = options.get("chain") or []  # The last step comes first.
+    return bool(options.get("group_id") or (steps and steps[0].get("options", {}).get("group_id")))
+
+
 def _ids_in_options(options: Mapping[str, Any]) -> Iterator[object]:
     yield options.get("group_id")
     steps: list[Any] = options.get("chain") or []  # The last step comes first.
@@ -31,7 +39,7 @@ def _ids_in_options(options: Mapping[str, Any]) -> Iterator[object]:
         yield from _ids_in_signature(signature)
 
 
-def _ids_in_signature(signature: Mapping[str, Any]) -> Iterator[object]:
+def _ids_in_signature(signature: Signature) -> Iterator[object]:
     options: Mapping[str, Any] = signature.get("options") or {}
     yield options.get("task_id")
     yield from _ids_in_options(options)
@@ -42,10 +50,10 @@ def _ids_in_signature(signature: Mapping[str, Any]) -> Iterator[object]:
             yield from _ids_in_signature(last)
 
 
-def index_relatives(bridge: Bridge, job: NewJob) -> None:
-    """Let a job be found by its related ids, for about as long as the job is kept. A send never fails for that."""
+def index_relatives(bridge: Bridge, jobs: Sequence[NewJob]) -> None:
+    """Let jobs be found by their related ids, for about as long as they are kept. A send never fails for that."""
     app = bridge.app
-    script = partial(relate_job, job.id, job.options.related_ids, app.settings.keep_finished_us + DAY)
+    script = partial(relate_jobs, jobs, app.settings.keep_finished_us + DAY)
     with suppress(ReletError):
         # On SQLite, a transaction from `app.bind` now holds the write lock.
         if app.url.startswith("sqlite") and app._binding.get() and (tx := app._resolve_transaction(None)) is not None:

@@ -32,6 +32,8 @@ class Sending(NamedTuple):
     """The arguments. With them, a preview needs no decoding, which `accept_content` may forbid."""
     has_new_id: bool
     related_ids: tuple[str, ...] = ()
+    is_member: bool = False
+    """Whether the message is part of a group, and so may be written together with others."""
 
 
 SENDING: ContextVar[Sending] = ContextVar("relet_celery_sending")

@@ -206,7 +206,7 @@ class Run(TaskCall):
         for message in self.held:
             for name in self._message.properties.keys() & {"argsrepr", "kwargsrepr"}:
                 message.properties.setdefault(name, self._message.properties[name])
-            self.bridge.enqueue(build_job(self.bridge, message.headers["task"], message))
+            self.bridge.enqueue([build_job(self.bridge, message.headers["task"], message)])
         return FORWARDED if self.held else None
 
     def _new_request(self) -> Any:
@@ -243,12 +243,15 @@ class Run(TaskCall):
     def _end_if_revoked(self, request: Any) -> None:
         if internals.report_if_expired(request):
             self._fail(Cancel("it was not started before it expired"))
-        may_be_marked = self._claim.epoch > 1 or NEW_ID not in self._message.properties
-        if may_be_marked and self.bridge.get(revoked_key(self._id)) is not None:
+        if self._may_be_marked() and self.bridge.get(revoked_key(self._id)) is not None:
             self.bridge.delete(revoked_key(self._id))
             if not self._is_revived:
                 internals.report_revoked(request, terminated=False)
                 self._fail(Cancel("revoked"))
+
+    def _may_be_marked(self) -> bool:
+        """Return whether the task may have been revoked while it had no waiting job to cancel."""
+        return self._claim.epoch > 1 or NEW_ID not in self._message.properties
 
     def _conclude(self, request: Any, traced: Traced) -> Any:
         retry = next((message for message in self.held if self._repeats(request, message)), None)

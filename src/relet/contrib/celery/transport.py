@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
-from relet.contrib.celery.canvas import index_relatives
+from relet.contrib.celery.group_writer import GroupWriter, current_writer, write_alone
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Sending
 from relet.contrib.celery.routing import bound_queues
@@ -63,12 +63,13 @@ class Channel(virtual.Channel):
         if sending.has_new_id and commits_at_once:
             message["properties"][NEW_ID] = True
         run = CURRENT_RUN.get(None)
+        group = current_writer(bridge) if sending.is_member else None
         for queue in bound_queues(bridge.celery, exchange, routing_key):
             sent = _to_message(message, queue, sending)
             key = run.next_steps.key_of(sent) if run and run.next_steps else None
             try:
                 if run is None or run.bridge is not bridge or not run.intercept(sent):
-                    _enqueue(bridge, sent, key, commits_at_once=commits_at_once)
+                    _enqueue(bridge, sent, key, group, commits_at_once=commits_at_once)
             except StoreError as error:
                 raise exceptions.OperationalError(str(error)) from error
 
@@ -88,12 +89,18 @@ class Transport(virtual.Transport):
     driver_name = "relet"
 
 
-def _enqueue(bridge: Bridge, message: Message, idempotency_key: str | None, *, commits_at_once: bool) -> None:
+def _enqueue(
+    bridge: Bridge, message: Message, idempotency_key: str | None, group: GroupWriter | None, *, commits_at_once: bool
+) -> None:
     job = build_job(bridge, message.headers["task"], message)
-    bridge.enqueue(job if idempotency_key is None else replace(job, idempotency_key=idempotency_key))
-    if job.options.related_ids:
-        index_relatives(bridge, job)
-    if not commits_at_once:
+    if idempotency_key is not None:
+        job = replace(job, idempotency_key=idempotency_key)
+    is_in_transaction = not commits_at_once and bridge.waits_for_commit(job.task)
+    if group is None:
+        write_alone(bridge, job)
+    else:
+        group.add(job, is_in_transaction=is_in_transaction)
+    if is_in_transaction:
         bridge.celery.relet_adapter.results.note_uncommitted(job.id, (message.headers["id"], *message.related_ids))
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from operator import itemgetter
 from typing import TypeVar
 
-from relet.job.job import Claim, ClaimKey
+from relet.job.job import Claim, ClaimKey, NewJob
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.script import SqlScript, SqlStep, run_script
@@ -74,10 +74,14 @@ def set_progress(claim: Claim, percent: float, message: str) -> SqlScript[None]:
     yield SqlStep("adapter_progress_set", [row])
 
 
-def relate_job(job_id: bytes, external_ids: Sequence[str], keep_us: int) -> SqlScript[None]:
-    """Let `jobs_related_to` find a job by each of its `related_ids`, until `keep_us` has passed."""
-    row = {"field": job_id.hex(), "value": "", "keep_us": keep_us}
-    yield SqlStep("adapter_value_put", [row | {"key": related_key(each)} for each in external_ids])
+def relate_jobs(jobs: Sequence[NewJob], keep_us: int) -> SqlScript[None]:
+    """Let `jobs_related_to` find each job by each of its `related_ids`, until `keep_us` has passed."""
+    rows = [
+        {"key": related_key(external_id), "field": job.id.hex(), "value": "", "keep_us": keep_us}
+        for job in jobs
+        for external_id in job.options.related_ids
+    ]
+    yield SqlStep("adapter_value_put", rows)
 
 
 class AdapterMethods(StoreMethods):

@@ -9,6 +9,7 @@ from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
 from relet.contrib.celery.hosted.other_brokers import find_other_brokers, warn_of_other_brokers
 from relet.contrib.celery.hosted.pool import note_result
+from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
 from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.tasks import declare_tasks
 from relet.introspection.celery import signals
@@ -45,7 +46,7 @@ class HostedAdapter(CeleryAdapter):
         if self.step is None:
             declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
         else:
-            new_run = partial(HostedRun, self.step.loop, self.step.gate)
+            new_run = partial(HostedRun, self.step.loop, self.step.gate, RevokeMarks(self.bridge))
             declare_tasks(self.bridge, {}, in_processes=False, hosted_run=new_run, default_limits=self.step.time_limits)
 
     def prepare_worker(self, settings: Settings) -> Settings:

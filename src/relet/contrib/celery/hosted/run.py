@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from threading import Event, Lock
 from typing import Any, NoReturn, cast
@@ -16,6 +17,7 @@ from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, 
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
+from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
 from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.interrupts import requested_signal
 from relet.contrib.celery.run import CURRENT_RUN, Run, Skipped
@@ -30,15 +32,19 @@ from relet.logs import get_logger
 from relet.runtime.clock import SECOND, jitter
 from relet.store.connections.current import RUNNING
 from relet.work.runs.context_backend import RunContextBackend
+from relet.work.runs.runner import Runner
 
 
 class HostedRun(Run):
     """A run whose task Celery's own strategy and pool execute."""
 
-    def __init__(self, loop: Loop, gate: StartGate | None, bridge: Bridge, ctx: Context, claim: Claim) -> None:
+    def __init__(
+        self, loop: Loop, gate: StartGate | None, marks: RevokeMarks, bridge: Bridge, ctx: Context, claim: Claim
+    ) -> None:
         super().__init__(bridge, ctx, claim)
         self._loop = loop
         self._gate = gate
+        self._marks = marks
         self._key = claim.job_id, claim.epoch
         self._clock = bridge.app._real_clock
         self._core = cast("RunContextBackend", RUNNING.get())
@@ -120,9 +126,15 @@ class HostedRun(Run):
 
         future.add_done_callback(lambda _: self._on_step() if self._delivery else self._changed.set())
         posted_at = self._clock.steady()
+        if self._may_be_marked():
+            with suppress(StoreError):  # The loop then reads the mark itself.
+                self._marks.read(self._claim, cast("Runner", self._core.host).runs)
         self._loop.post(prepare_and_begin)
         self._wait(future.done, posted_at)
         return future.result() or self._release(has_begun=False)
+
+    def _may_be_marked(self) -> bool:
+        return super()._may_be_marked() and not self._marks.is_unmarked(self._claim)
 
     def _announce(self, request: Any) -> None:
         """Leave the signal `task_received` to Celery's strategy."""
