@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import psycopg
 import pytest
+from celery import signals
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from kombu.common import Broadcast
 from starlette.testclient import TestClient
@@ -55,6 +56,50 @@ def test_arguments_that_cannot_be_redacted_are_not_shown(shop):
     concealed = shop.tasks.add.apply_async(("hunter", "2"), argsrepr="(hidden)")
 
     assert [shop.job(each).info().args for each in (unnamed, concealed)] == [{"args": ["<str>"]}, {"args": "(hidden)"}]
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs", "copies"),
+    [
+        (("once", 1.5), {}, 1),
+        ([["once", None]], {"more": {"é": True}}, 1),
+        ((), {"user": "once"}, 1),
+        ((("once", 1),), {}, 2),
+        (("once" + "x" * 2000,), {}, 2),
+        (("once", datetime(2040, 1, 1, tzinfo=UTC)), {}, 2),
+    ],
+)
+def test_worker_gets_the_headers_that_were_sent_although_fewer_are_stored(shop, args, kwargs, copies):
+    sent = {}
+
+    def note(headers, **_):
+        sent.update(headers)
+
+    signals.after_task_publish.connect(note)
+    result = shop.tasks.echo.apply_async(args, kwargs)
+    signals.after_task_publish.disconnect(note)
+    (row,) = shop.celery.relet_adapter.bridge.jobs_of(result.id)
+
+    assert unpack(row.args, row.queue).headers == sent
+    assert row.args.count("once") == copies
+    assert not any(word in row.args for word in ("shadow", "errbacks", "utf-8"))
+
+
+def test_repr_that_hides_an_argument_is_kept(shop):
+    def hide(headers, **_):
+        headers["kwargsrepr"] = "{'password': '***'}"
+
+    signals.before_task_publish.connect(hide)
+    result = shop.tasks.echo.apply_async(["hunter1"], {"password": "hunter2"}, argsrepr="(hidden)")
+    by_receiver = shop.tasks.echo.delay(password="hunter2")
+    signals.before_task_publish.disconnect(hide)
+
+    rows = [shop.celery.relet_adapter.bridge.jobs_of(each.id)[0] for each in (result, by_receiver)]
+    headers = [unpack(row.args, row.queue).headers for row in rows]
+    assert [(each["argsrepr"], each["kwargsrepr"]) for each in headers] == [
+        ("(hidden)", "{'password': '***'}"),
+        ("()", "{'password': '***'}"),
+    ]
 
 
 def test_edited_preview_is_refused(shop):

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import Raw
 
+from relet.contrib.celery.stored_headers import remove_reprs, restore_headers, without_empty_headers
 from relet.formats.hidden_argument import HIDDEN_ARGUMENT, HiddenArgument, refuse_edited_preview
 from relet.formats.moment import to_at
 from relet.formats.textsafe import storable_text
@@ -111,6 +112,17 @@ class Envelope(HiddenArgument, omit_defaults=True):
     """The whole body, if the visible arguments are only a preview."""
     content_type: str = JSON
     encoding: str = "utf-8"
+    reprs: tuple[str, ...] = ()
+    """The kinds of `repr` that the headers lack, because the arguments give them."""
+
+    def omit_defaults(self) -> None:
+        """Replace each text that equals its default with that very object, which msgspec then does not store."""
+        for name in ("canvas", "content_type", "encoding"):
+            if getattr(self, name) == (default := getattr(_DEFAULT_ENVELOPE, name)):
+                setattr(self, name, default)
+
+
+_DEFAULT_ENVELOPE = Envelope()
 
 
 class Parameters(NamedTuple):
@@ -135,19 +147,19 @@ def parameters_of(task: Any) -> Parameters:
 
 def pack(message: Message, task: Any) -> str:
     """Return the stored arguments for a message. `task` is None if this process does not have the task."""
-    headers = dict(message.headers)
+    headers = without_empty_headers(message.headers)
     method = headers.pop("compression", None)
     body = compression.decompress(message.body, method) if method else message.body
-    envelope = Envelope(
-        metadata=kombu_json.dumps([headers, message.properties]),
-        content_type=message.content_type,
-        encoding=message.encoding,
-    )
+    envelope = Envelope(content_type=message.content_type, encoding=message.encoding)
     visible = _split_body(body, parameters_of(task), envelope) if _may_show(message, task) else None
     if visible is None:
         envelope.body = body
         envelope.needs_adapter = True
         visible = envelope.preview = _preview(message, parameters_of(task))
+    else:
+        envelope.reprs = remove_reprs(headers, body)
+    envelope.metadata = kombu_json.dumps([headers, message.properties], separators=(",", ":"))
+    envelope.omit_defaults()
     return msgspec.json.encode({**visible, HIDDEN_ARGUMENT: envelope}).decode()
 
 
@@ -218,6 +230,7 @@ def unpack(stored: str, queue: str) -> Message:
     body = envelope.body or _join_body(named, envelope)
     loads = kombu_json.loads if "__type__" in envelope.metadata else json.loads  # kombu's is much slower.
     headers, properties = loads(envelope.metadata)
+    headers = restore_headers(headers, envelope.reprs, body)
     return Message(queue, headers, properties, body, envelope.content_type, envelope.encoding)
 
 
