@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from benchmarks.peers.adapters.probe import RUN_RECORD, WARM_UP_JOBS
 from benchmarks.peers.deployment import BenchmarkFailed, Deployment, deploy, kill
+from benchmarks.peers.distance import distant
 from benchmarks.peers.environment import Environment
 from benchmarks.peers.redis_server import redis_server
 from benchmarks.peers.systems import System
@@ -75,7 +76,10 @@ class Rig:
                 url, server_pid = stack.enter_context(
                     redis_server(self.redis_program, Path(home), *system.server_flags)
                 )
-            yield stack.enter_context(deploy(system, self.environment, self.server, Path(home), url)), server_pid
+            deployment = stack.enter_context(deploy(system, self.environment, self.server, Path(home), url))
+            if system.round_trip_ms:
+                deployment.url = stack.enter_context(distant(deployment.url, system.round_trip_ms))
+            yield deployment, server_pid
 
     def sample(self, system: System) -> Sample:
         """Measure one round of a system on a new store."""

@@ -38,6 +38,9 @@ HOSTED_CELERY = replace(
     consumer=("celery", "-A", "hosted_celery", "worker"),
     variables=(("CELERY_LOADER", "relet.contrib.celery:Loader"), ("RELET_URL", "{url}")),
 )
+HOSTED_CELERY_WITH_RESULTS = _variant(
+    HOSTED_CELERY, "Celery's own worker on Relet with results, PostgreSQL", "hosted_celery_results"
+)
 
 RELET_32 = replace(RELET, consumer=(*RELET.consumer, "--slots", "32"))
 PGQUEUER_32 = replace(PGQUEUER, variables=(("BENCH_CONCURRENCY", "32"),))
@@ -45,6 +48,11 @@ DRAMATIQ_32 = replace(DRAMATIQ, consumer=(*DRAMATIQ.consumer, "--processes", "2"
 ATOMIC_RELET = replace(_variant(RELET, "Atomic task on Relet", "atomic_relet"), name="atomic-relet")
 ATOMIC_DBOS = System("atomic-dbos", "DBOS", "python", "postgresql", "atomic_dbos", "", "", ("dbos",))
 RELET_0_3 = replace(RELET, name="relet-0-3", title="Relet 0.3.0", commit="bab6b5c0")
+
+
+def with_children(celery: System, count: int, *, round_trip_ms: float = 0) -> System:
+    """Return a Celery system whose worker has this concurrency, and whose server is this far away."""
+    return replace(celery, consumer=(*celery.consumer, "-c", str(count)), round_trip_ms=round_trip_ms)
 
 
 def grown(*, names: int = 1, queues: int = 1) -> System:

@@ -117,6 +117,13 @@ def _backlog(running: Running, seconds: float, *, jobs_per_second: int = 1200) -
     return {"jobs/s": (len(starts) - 1) / (starts[-1] - starts[0])}
 
 
+def _group(running: Running, seconds: float, *, jobs_per_second: int) -> Figures:
+    """Return the rate at which a group is sent. If there are workers, the time includes `get()`."""
+    wait = "get" if running.worker_pids else "no"
+    sent = running.deployment.client("group", str(int(jobs_per_second * seconds)), wait)
+    return {"jobs/s": sent["count"] / sent["seconds"]}
+
+
 def _slow_stream(running: Running, seconds: float) -> Figures:
     """Return a job's processor time in the workers and the server, without what they use while there are no jobs."""
     deployment = running.deployment
@@ -167,6 +174,37 @@ ROWS = {
         _gets,
         Side(systems.ADAPTED_CELERY_WITH_RESULTS),
         Side(systems.CELERY_WITH_RESULTS),
+    ),
+    **{
+        f"backlog-{count}": Row(
+            f"rate of a backlog under `celery worker -c {count}`, against Celery on Redis",
+            "jobs/s",
+            partial(_backlog, jobs_per_second=800),
+            Side(systems.with_children(systems.HOSTED_CELERY, count)),
+            Side(systems.with_children(systems.CELERY, count)),
+        )
+        for count in (2, 16)
+    },
+    "group-send": Row(
+        "rate of sending a Celery group, against Celery on Redis",
+        "jobs/s",
+        partial(_group, jobs_per_second=2000),
+        Side(systems.HOSTED_CELERY_WITH_RESULTS, workers=0),
+        Side(systems.CELERY_WITH_RESULTS, workers=0),
+    ),
+    "group-get": Row(
+        "rate of a group with `get()` under `celery worker -c 8`, against Celery on Redis",
+        "jobs/s",
+        partial(_group, jobs_per_second=400),
+        Side(systems.with_children(systems.HOSTED_CELERY_WITH_RESULTS, 8)),
+        Side(systems.with_children(systems.CELERY_WITH_RESULTS, 8)),
+    ),
+    "group-far": Row(
+        "the same with both servers 1 ms away",
+        "jobs/s",
+        partial(_group, jobs_per_second=200),
+        Side(systems.with_children(systems.HOSTED_CELERY_WITH_RESULTS, 8, round_trip_ms=1)),
+        Side(systems.with_children(systems.CELERY_WITH_RESULTS, 8, round_trip_ms=1)),
     ),
     "names": Row(
         "time of an enqueue with 3,000 task names, against 3",

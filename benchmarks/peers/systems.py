@@ -30,6 +30,8 @@ class System:
     """The environment variables of its processes. `{url}` in a value stands for the store's URL."""
     server_flags: tuple[str, ...] = ()
     """The flags of its Redis server."""
+    round_trip_ms: float = 0
+    """How much longer a round trip to its server takes than on loopback."""
     commit: str = ""
     """The commit of Relet that it runs, if that is not the working tree."""
 

@@ -3,7 +3,7 @@
 import os
 
 import probe
-from celery import Celery
+from celery import Celery, group
 
 app = Celery("everyday_celery", broker=os.environ["BENCH_URL"])
 run = probe.without_loop
@@ -15,4 +15,4 @@ def job(sent: float) -> None:
     probe.record_run(sent)
 
 
-producer = probe.blocking_producer(job.delay)
+producer = probe.blocking_producer(job.delay, lambda times: group(job.s(sent) for sent in times).delay())

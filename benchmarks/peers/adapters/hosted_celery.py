@@ -1,7 +1,7 @@
 """The application of `everyday_celery.py`, which the variable `CELERY_LOADER` moves to Relet."""
 
 import probe
-from celery import Celery
+from celery import Celery, group
 
 app = Celery("hosted_celery")
 run = probe.without_loop
@@ -20,4 +20,4 @@ async def install(url: str) -> None:
     bring_up_to_date(url)
 
 
-producer = probe.blocking_producer(job.delay)
+producer = probe.blocking_producer(job.delay, lambda times: group(job.s(sent) for sent in times).delay())

@@ -8,6 +8,7 @@
     stamps COUNT EVERY_MS  enqueue jobs that record their start latency
     calls COUNT EVERY_MS   enqueue jobs, and print the median duration of a call
     gets COUNT EVERY_MS    the same, but each call also waits for its job's result
+    group COUNT WAIT       send one group, and print how long that takes. If WAIT is "get", also wait for its results
     hold PATH              enqueue a job whose first run sleeps until it is killed
     trickle EVERY_MS       enqueue no-op jobs until killed
     worker                 run jobs until killed
@@ -116,6 +117,10 @@ class Producer:
         """Enqueue a job, and wait for its result."""
         raise NotImplementedError
 
+    async def group(self, count: int, *, waits: bool) -> None:
+        """Enqueue jobs as one group, and optionally wait for all their results."""
+        raise NotImplementedError
+
     async def hold(self, path: str) -> None:
         """Enqueue a job that calls `record_start`, and sleeps if that returns True."""
         raise NotImplementedError
@@ -132,7 +137,9 @@ class BlockingProducer(Producer):
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop
 
 
-def blocking_producer(enqueue: Callable[[float], Any]) -> Callable[[str], AbstractAsyncContextManager[Producer]]:
+def blocking_producer(
+    enqueue: Callable[[float], Any], send_group: Callable[[list[float]], Any] | None = None
+) -> Callable[[str], AbstractAsyncContextManager[Producer]]:
     """Return an adapter's `producer` for a system with a single task, which takes the time of its enqueue."""
 
     class OneTask(BlockingProducer):
@@ -144,6 +151,13 @@ def blocking_producer(enqueue: Callable[[float], Any]) -> Callable[[str], Abstra
 
         async def get(self) -> None:
             enqueue(time.monotonic()).get()
+
+        async def group(self, count: int, *, waits: bool) -> None:
+            if send_group is None:
+                raise NotImplementedError
+            self.result = send_group([time.monotonic()] * count)  # It is kept, because Celery is slow to discard one.
+            if waits:
+                self.result.get()
 
     return lambda _url: nullcontext(OneTask())
 
@@ -207,6 +221,15 @@ async def _time_calls(producer: Producer, call: Callable[[], Awaitable[None]], c
     print(json.dumps({"seconds": statistics.median(durations[WARM_UP_JOBS:])}))
 
 
+async def group(producer: Producer, count: str, wait: str) -> None:
+    """Send one group after a small one, and print its size and its duration as JSON."""
+    await producer.group(WARM_UP_JOBS, waits=wait == "get")
+    began = time.monotonic()
+    await producer.group(int(count), waits=wait == "get")
+    print(json.dumps({"count": int(count), "seconds": time.monotonic() - began}), flush=True)
+    os._exit(0)  # Celery on Redis would now take seconds to unsubscribe from each result.
+
+
 async def hold(producer: Producer, path: str) -> None:
     """Enqueue the job whose worker will be killed in the recovery test."""
     await producer.hold(path)
@@ -228,6 +251,7 @@ COMMANDS: dict[str, Command] = {
     "stamps": stamps,
     "calls": calls,
     "gets": gets,
+    "group": group,
     "hold": hold,
     "trickle": trickle,
 }
