@@ -37,6 +37,7 @@ INTERNAL = {
     "_pin_store",
     "_queues_counting_calls",
     "_resolve_transaction",
+    "_switch_if_called_by_test",
     "_uses_override_store",
     "_write_event",
     "_write_jobs",

@@ -249,9 +249,11 @@ class StoreOverrideMixin(ConnectionMixin):
         self._switch_if_called_by_test()
         return super().open_store()
 
-    def _switch_if_called_by_test(self) -> None:
+    def _switch_if_called_by_test(self) -> bool:
+        """Switch to a test's store if the caller is a test. Return whether a test has taken over this app."""
         if not self._is_overridden and (is_test_running() or is_unittest_on_stack()):
             self._switch_to_test_store()
+        return self._is_overridden
 
     def _pin_store(self, worker: object) -> Callable[[], None]:
         """Keep the app from switching to an in-memory store by itself, until the returned function is called.

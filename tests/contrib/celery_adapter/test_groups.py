@@ -2,6 +2,7 @@
 
 import threading
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 from celery import Celery as PlainCelery
@@ -11,7 +12,9 @@ from kombu.exceptions import OperationalError
 from relet import App
 from relet.contrib.celery import group_writer
 from relet.contrib.celery.group_writer import BATCH_JOBS
+from relet.contrib.celery.hosted import revoke_marks
 from relet.errors import OutcomeUnknown, Refused
+from relet.runtime.clock import HOUR
 from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
 from tests.support.proxy import BACKEND, PostgresProxy
 from tests.support.waiting import until
@@ -251,6 +254,26 @@ def test_application_on_another_broker_is_left_alone(shop):
     group(members()).delay()
 
     assert sent(shop) == [*range(5)]
+
+
+def test_revokes_of_new_claims_are_read_together(tmp_path, migrated_pg_url, monkeypatch):
+    monkeypatch.setattr(revoke_marks, "FRESH_US", HOUR)
+    runs = {
+        (bytes([n]), 1): SimpleNamespace(claim=SimpleNamespace(options=f'{{"external_id":"member-{n}"}}'))
+        for n in range(8)
+    }
+    *keys, late, revoked = runs
+    with PostgresProxy(migrated_pg_url) as proxy, deployed(tmp_path, proxy.url) as shop:
+        shop.celery.control.revoke("member-7")
+        marks = revoke_marks.RevokeMarks(shop.celery.relet_adapter.bridge)
+        proxy.forget()
+
+        assert all(marks.is_unmarked(key, runs) for key in keys)
+        assert proxy.traffic()[1] == 1
+
+        shop.celery.control.revoke("member-6")
+        monkeypatch.setattr(revoke_marks, "FRESH_US", 0)
+        assert (marks.is_unmarked(late, runs), marks.is_unmarked(revoked, runs)) == (False, False)
 
 
 FIRST_SEND = """

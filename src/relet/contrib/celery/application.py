@@ -79,7 +79,11 @@ class Celery(celery.Celery):
         """Send a task by its name, as Celery does."""
         if self._own_workers.is_testing:
             return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
-        if not (more or options.get("producer") or options.get("connection") or signals.before_task_publish.receivers):
+        producer = options.get("producer")
+        may_be_foreign = (
+            more or options.get("connection") or (producer and not isinstance(producer.connection, Connection))
+        )
+        if not (may_be_foreign or signals.before_task_publish.receivers):
             options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
         has_new_id = not (more or options.get("task_id"))
         token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id, related_ids(options), is_member(options)))

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from threading import Lock
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import revoked_key
-from relet.job.job import Claim, ClaimKey, options_of
+from relet.job.job import ClaimKey, options_of
 from relet.runtime.clock import FAR_PAST, MS
 from relet.work.runs.run import Run
 
@@ -16,29 +15,31 @@ FRESH_US = 50 * MS
 
 
 class RevokeMarks:
-    """Remembers for a moment which claims had no mark. A read always follows the claim, so it sees earlier revokes."""
+    """Remembers for a moment which claims had no mark. A read always follows the claim, so it sees earlier revokes.
+
+    Only Celery's loop uses it.
+    """
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
         self._clock = bridge.app._real_clock
-        self._lock = Lock()
-        self._unmarked_at: dict[ClaimKey, int] = {}
+        self._unmarked: set[ClaimKey] = set()
+        self._read_at = FAR_PAST
+        self._asked: set[ClaimKey] = set()
+        """The claims that need no further read."""
 
-    def is_unmarked(self, claim: Claim) -> bool:
-        """Return True if a recent read has found no mark for this claim."""
-        read_at = self._unmarked_at.get((claim.job_id, claim.epoch))
-        return read_at is not None and self._clock.steady() - read_at < FRESH_US
+    def is_unmarked(self, key: ClaimKey, runs: Mapping[ClaimKey, Run]) -> bool:
+        """Return True if this claim has no mark. `runs` are all of its worker's runs. Raises StoreError."""
+        if key not in self._unmarked or self._clock.steady() - self._read_at >= FRESH_US:
+            self._read(dict(runs))
+        self._asked.add(key)
+        return key in self._unmarked
 
-    def read(self, claim: Claim, runs: Mapping[ClaimKey, Run]) -> None:
-        """Read the marks of this claim and of the other new `runs`, unless another run has done so. Raises StoreError."""
-        with self._lock:
-            if (claim.job_id, claim.epoch) in self._unmarked_at:
-                return
-            held = dict(runs)
-            earlier = {key: read_at for key, read_at in self._unmarked_at.items() if key in held}
-            ids = {key: options_of(run.claim.options).external_id for key, run in held.items() if key not in earlier}
-            names = {key: revoked_key(task_id) for key, task_id in ids.items() if task_id}
-            self._unmarked_at = earlier | dict.fromkeys(ids, FAR_PAST)  # A read that fails is not repeated here.
-            now = self._clock.steady()
-            marked = dict(self._bridge.read(lambda store: store.read_values([*names.values()])))
-            self._unmarked_at |= {key: now for key, name in names.items() if name not in marked}
+    def _read(self, runs: Mapping[ClaimKey, Run]) -> None:
+        self._asked.intersection_update(runs)
+        ids = {key: options_of(run.claim.options).external_id for key, run in runs.items() if key not in self._asked}
+        names = {key: revoked_key(task_id) for key, task_id in ids.items() if task_id}
+        now = self._clock.steady()
+        marked = dict(self._bridge.read(lambda store: store.read_values([*names.values()])))
+        self._unmarked = {key for key, name in names.items() if name not in marked}
+        self._read_at = now

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
 from threading import Event, Lock
 from typing import Any, NoReturn, cast
@@ -126,15 +125,13 @@ class HostedRun(Run):
 
         future.add_done_callback(lambda _: self._on_step() if self._delivery else self._changed.set())
         posted_at = self._clock.steady()
-        if self._may_be_marked():
-            with suppress(StoreError):  # The loop then reads the mark itself.
-                self._marks.read(self._claim, cast("Runner", self._core.host).runs)
         self._loop.post(prepare_and_begin)
         self._wait(future.done, posted_at)
         return future.result() or self._release(has_begun=False)
 
     def _may_be_marked(self) -> bool:
-        return super()._may_be_marked() and not self._marks.is_unmarked(self._claim)
+        runs = cast("Runner", self._core.host).runs
+        return super()._may_be_marked() and not self._marks.is_unmarked(self._key, runs)
 
     def _announce(self, request: Any) -> None:
         """Leave the signal `task_received` to Celery's strategy."""
