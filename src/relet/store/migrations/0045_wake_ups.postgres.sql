@@ -6,6 +6,25 @@ lock table relet.session in access exclusive mode;
 -- The sizes of the chunks that the worker is gathering, as a JSON object by task name.
 alter table relet.session add column gathering text;
 
+-- Returns whether a worker with these queues and tasks takes such a job. The task is costlier to check, so it comes last.
+create function relet.serves(queues text, task_hashes bigint[], job_queue text, job_task text) returns boolean
+language sql immutable as $$
+    select case when queues = '[]' or queues::jsonb ?| array[job_queue, '*']
+                then hashtextextended(job_task collate "C", 0) = any(task_hashes) end
+$$;
+
+-- Returns whether a worker listens on its own channel, and would take a job with these requirements at once.
+--
+-- A worker holds an advisory lock while it listens there, so the lock disappears with a killed process. One expression
+-- tries the lock and releases it, so that no cancellation can come in between.
+create function relet.is_sure(session_id uuid, tier integer, offers text, job_needs text) returns boolean
+language sql volatile as $$
+    select case when tier > 0 or job_needs is not null and not offers::jsonb @> job_needs::jsonb then false
+                when pg_try_advisory_lock_shared(1919249510, uuid_hash(session_id))
+                then not pg_advisory_unlock_shared(1919249510, uuid_hash(session_id))
+                else true end
+$$;
+
 -- Wakes a worker for one ready job, by naming the job's lane on the worker's own channel. The order of preference is:
 --
 --   1. A worker that is gathering a chunk of the job's task.
@@ -16,49 +35,39 @@ alter table relet.session add column gathering text;
 -- A second worker is notified as the backup, and looks for the job a moment later, in case the first is frozen or its
 -- host is lost. Backups follow only the lasting order, so that one of them can look once for many jobs.
 --
--- A worker holds an advisory lock while it listens on its own channel, so the lock disappears with a killed process.
--- One expression tries the lock and releases it, so that no cancellation can come in between. A worker without the
--- lock, or one that may not take the job, is woken on the common channel, and the search goes on. That includes remote
--- workers and those of older versions.
+-- A worker that is not sure to take the job is woken on the common channel, and the search goes on. That includes
+-- remote workers and those of older versions.
 create function relet.wake_for(job_queue text, job_rank bigint, job_task text, job_needs text) returns void
 language plpgsql set plan_cache_mode = force_generic_plan as $$
 declare
     woken uuid[] := coalesce(nullif(current_setting('relet_wake.woken', true), ''), '{}');
     chosen uuid;
     unsure uuid[] := '{}';
-    has_others boolean;
     -- A cursor and the offset keep the costly conditions from being checked for more workers than necessary.
     relet_sleepers no scroll cursor for
-        select s.id, s.sleepers,
-               case when s.tier > 0 or job_needs is not null and not s.offers::jsonb @> job_needs::jsonb then false
-                    when pg_try_advisory_lock_shared(1919249510, uuid_hash(s.id))
-                    then not pg_advisory_unlock_shared(1919249510, uuid_hash(s.id))
-                    else true end as is_sure
-        from (select s.id, s.queues, s.task_hashes, s.offers, s.tier, count(*) over () as sleepers from relet.session s
+        select s.id, relet.is_sure(s.id, s.tier, s.offers, job_needs)
+        from (select s.id, s.queues, s.task_hashes, s.offers, s.tier from relet.session s
               where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
                 and s.id is distinct from chosen
-              order by case when chosen is not null or count(*) over () = 1 or s.gathering::jsonb ? job_task then -1
+              order by case when chosen is not null or s.gathering::jsonb ? job_task then -1
                             when s.id = any(woken) then 2 + random()
                             else coalesce((select 1 + random() from relet.running r where r.session_id = s.id limit 1), 0) end,
                        uuid_hash_extended(s.id, relet.now_us() / 10000000)
               offset 0) s
-        where case when s.queues = '[]' or s.queues::jsonb ?| array[job_queue, '*']
-                   then hashtextextended(job_task collate "C", 0) = any(s.task_hashes) end;
+        where relet.serves(s.queues, s.task_hashes, job_queue, job_task);
     role text;
 begin
     foreach role in array array['now ', 'backup '] loop
-        has_others := false;
         for sleeper in relet_sleepers loop
             if sleeper.is_sure then
                 perform relet.wake('relet_' || replace(sleeper.id::text, '-', ''), role || job_rank || ' ' || job_queue);
                 chosen := coalesce(chosen, sleeper.id);
-                has_others := sleeper.sleepers > 1;
                 exit;
             elsif cardinality(unsure) < 6 and sleeper.id <> all(unsure) then
                 unsure := unsure || sleeper.id;
             end if;
         end loop;
-        exit when not has_others;
+        exit when chosen is null;
     end loop;
     if unsure <> '{}' then
         perform relet.wake('relet_' || (select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
@@ -79,17 +88,28 @@ end $$;
 -- for more. Items that are no more than one chunk wake only the worker that is gathering them.
 create or replace function relet.ring() returns trigger language plpgsql as $$
 declare
-    earlier integer := cardinality(coalesce(nullif(current_setting('relet_wake.woken', true), ''), '{}')::uuid[]);
+    pairs text[];
+    earlier integer;
     job record;
     many record;
 begin
-    if current_setting('relet_wake.all_woken', true) = 'on' then
+    if current_setting('relet_wake.all_woken', true) = 'on'
+        or not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null)
+    then
         return null;
     end if;
-    for job in select f.queue, f.rank, f.task, f.needs, count(*) over () as jobs
-               from (select queue, rank, task, needs from fresh limit 7) f
-               where exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null)
-    loop
+    -- The channel and payload for the first two pairs of a job and a sleeping worker. A single pair needs no search.
+    pairs := array(
+        select array[case when relet.serves(s.queues, s.task_hashes, f.queue, f.task) and relet.is_sure(s.id, s.tier, s.offers, f.needs)
+                          then 'relet_' || replace(s.id::text, '-', '') end, 'now ' || f.rank || ' ' || f.queue]
+        from relet.session s cross join (select queue, rank, task, needs from fresh limit 2) f
+        where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock() limit 2);
+    if cardinality(pairs) = 2 and pairs[1][1] is not null then
+        perform relet.wake(pairs[1][1], pairs[1][2]);
+        return null;
+    end if;
+    earlier := cardinality(coalesce(nullif(current_setting('relet_wake.woken', true), ''), '{}')::uuid[]);
+    for job in select f.*, count(*) over () as jobs from (select queue, rank, task, needs from fresh limit 7) f loop
         if earlier + job.jobs <= 6 then
             perform relet.wake_for(job.queue, job.rank, job.task, job.needs);
             continue;
@@ -150,4 +170,5 @@ exception
         outcome := case outcome when 'cancelled' then outcome else 'declined' end;
 end $$;
 
-grant execute on function relet.wake_for, relet.enqueue_single_once to public;
+grant execute on function relet.wake_for, relet.serves, relet.is_sure,
+    relet.enqueue_single_once to public;

@@ -302,7 +302,7 @@ class ReconnectingConnection:
     def listen_on_own_channel(self) -> None:
         """Also listen on the channel of the session `listener`, so that a job can wake this worker and no other.
 
-        The advisory lock tells the SQL function `wake_for` about it. If this fails, the worker is woken on the
+        The advisory lock tells the SQL function `is_sure` about it. If this fails, the worker is woken on the
         common channel.
         """
         wire = self.listening_wire
