@@ -129,12 +129,14 @@ def test_killing_the_database_server_loses_no_enqueued_job_and_the_worker_surviv
     producers = [Producer(own_server_harness) for _ in range(2)]
     for producer in producers:
         producer.start()
-    for round_ in range(1, 4):
-        until(lambda: len(own_server_harness.marks("ended")) > 30 * round_)  # noqa: B023  called immediately
-        own_pg.kill()
-        own_pg.start()
-    for producer in producers:
-        producer.finish()
+    try:
+        for round_ in range(1, 4):
+            until(lambda: len(own_server_harness.marks("ended")) > 30 * round_)  # noqa: B023  called immediately
+            own_pg.kill()
+            own_pg.start()
+    finally:  # A producer that went on would write to the stores of later tests.
+        for producer in producers:
+            producer.finish()
     acknowledged = [job for producer in producers for job in producer.acknowledged]
     until(lambda: _all_ended(own_server_harness))
     rows = [own_server_harness.row(job) for job in acknowledged]

@@ -230,7 +230,11 @@ class PostgresServer(Databases):
     def kill(self) -> None:
         """End all the server's processes with SIGKILL, as a loss of power would."""
         if self.pid and self._process:
-            backends = psutil.Process(self.pid).children(recursive=True)
+            # A backend that the server forks after they were listed would survive, and block the next start.
+            server = psutil.Process(self.pid)
+            server.suspend()
+            until(lambda: _ended(server) or server.status() == psutil.STATUS_STOPPED)
+            backends = server.children(recursive=True)
             self._process.kill()
             self._process.wait(STOP_SECONDS)
             for backend in backends:
