@@ -6,6 +6,8 @@ from uuid import UUID
 
 from relet import App
 from relet.clock import Ids, SystemClock
+from relet.rules.retention import Retention
+from relet.runtime.clock import DAY
 from relet.store.port.values import SessionInfo
 from relet.testing.manual_worker import ManualWorker
 from tests.app.work import work_off
@@ -76,6 +78,16 @@ def standby(app: App) -> str:
     with app._shared_store.use() as store:
         store.open_session(info, 90_000_000)
     return str(UUID(bytes=info.id))
+
+
+def retired(app: App) -> str:
+    """Record the retention of a worker that has exited, and return its name."""
+    session_id = Ids().session()
+    info = SessionInfo(session_id, session_id.hex(), "test", 1, (session_id.hex(),), (), retention=Retention(DAY))
+    with app._shared_store.use() as store:
+        store.open_session(info, 90_000_000)
+        store.end_session(session_id, "drained")
+    return info.worker
 
 
 def yearly(app: App) -> str:
@@ -216,6 +228,13 @@ OPERATING = (
         "workers promote ID",
         ("POST", "/workers/ID/promote", {}),
         standby,
+    ),
+    OperationCase(
+        "workers.forget",
+        lambda app, one: app.workers.forget(one),
+        "workers forget ID",
+        ("POST", "/workers/ID/forget", {}),
+        retired,
     ),
     OperationCase("leases.recover", lambda app, _: app.recover(), "recover", ("POST", "/leases/recover", {})),
     OperationCase(

@@ -104,8 +104,6 @@ def _print_uncaught(_kind: type[BaseException], error: BaseException, _traceback
 def _freeze_imported_modules() -> None:
     """Exclude the imported modules from garbage collection, now and at exit. They live as long as the process."""
     gc.freeze()
-    # Collect garbage rarely, because the imports still to come create many long-lived objects.
-    gc.set_threshold(50_000)
     gc.enable()
 
 

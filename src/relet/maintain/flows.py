@@ -62,26 +62,27 @@ class SweepFlows:
         self._after = store.isolation.run_one(
             "check of flows", partial(store.sweep_flows, self._after or bytes(16), BATCH)
         )
-        self._horizon = self._horizon or self._new_horizon(store)
+        keep_us = max(self._keep_us, store.longest_retention().finished_us)
+        self._horizon = self._horizon or self._new_horizon(store, keep_us)
         if self._horizon is not None:
-            pruned = store.prune_events(self._keep_us, BATCH, self._horizon)
+            pruned = store.prune_events(keep_us, BATCH, self._horizon)
             if pruned < BATCH and not store.isolation.has_skipped_items:
                 self._horizon = None
             elif pruned == BATCH:
                 return BATCH_PAUSE_US
         return SECOND if self._after else None
 
-    def _new_horizon(self, store: Store) -> EventHorizon | None:
+    def _new_horizon(self, store: Store, keep_us: int) -> EventHorizon | None:
         """Start a cleanup of old flow events by computing its cutoff. Return None if no cleanup is due.
 
         Computing the cutoff is slow, because it reads every unfinished job. It is therefore done at most once an hour,
         or once per retention period if that is shorter.
         """
         now = store.now()
-        if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, self._keep_us):
+        if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, keep_us):
             return None
         self._checked_at = now
-        if not store.has_old_events(self._keep_us):
+        if not store.has_old_events(keep_us):
             return None
         after = bytes(16) if self._plain_tasks else None
         while after is not None:

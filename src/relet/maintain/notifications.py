@@ -69,7 +69,8 @@ class PruneDeliveries(msgspec.Struct):
     keep_us: int
 
     def run(self, store: Store) -> int | None:
-        return BATCH_PAUSE_US if store.prune_deliveries(self.keep_us, BATCH) == BATCH else None
+        keep_us = max(self.keep_us, store.longest_retention().finished_us)
+        return BATCH_PAUSE_US if store.prune_deliveries(keep_us, BATCH) == BATCH else None
 
 
 class ReportBudgets(msgspec.Struct):

@@ -1,6 +1,6 @@
 """The `MaintenanceTask` protocol, and the core maintenance tasks.
 
-They requeue the jobs of dead workers, make scheduled jobs ready, repair stuck jobs, and delete old data.
+They requeue the jobs of dead workers, make scheduled jobs ready, and repair stuck jobs.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgspec
 
 from relet.maintain.pending_check import BUSY_US, SOON_US
 from relet.rules.limits.limits import BY_MAX_BACKLOG
-from relet.runtime.clock import DAY, FAR_PAST, MS, SECOND, id_at
+from relet.runtime.clock import FAR_PAST, MS, SECOND
 from relet.runtime.events import Emitter
 from relet.store.port.page import FIRST_ID
 from relet.store.port.pending_work import PendingWork
@@ -24,8 +24,6 @@ from relet.store.port.values import Reclaimed, VerifyResult
 EXIT_CAUSE_WAIT_US = 50 * MS
 """The time to wait for a supervisor to report why a worker process exited, before requeuing that worker's jobs."""
 BATCH = 500
-IDEMPOTENCY_KEEP_US = 7 * DAY
-"""The time for which the idempotency keys of requests are kept."""
 MAX_TRANSACTION_US = 60 * SECOND
 """How long a transaction that writes a dead letter is assumed to take at most.
 
@@ -347,33 +345,6 @@ class ResolveMuted(msgspec.Struct):
         if not store.isolation.has_skipped_items:
             self._since = began - MAX_TRANSACTION_US
         return None
-
-
-class Prune(msgspec.Struct):
-    """Delete finished jobs, dead letters and other history once their retention period has passed."""
-
-    name = "prune"
-    every_us = 60 * SECOND
-    runs_when = PendingWork.ENDS
-
-    keep_finished_us: int
-    keep_dead_us: int
-
-    def run(self, store: Store) -> int | None:
-        return BATCH_PAUSE_US if store.prune(self.keep_finished_us, self.keep_dead_us, BATCH).has_more else None
-
-
-class PruneAccessRecords(msgspec.Struct):
-    """Delete old audit entries, login sessions and idempotency keys."""
-
-    name = "prune access records"
-    every_us = 600 * SECOND
-
-    keep_us: int
-
-    def run(self, store: Store) -> int | None:
-        before = id_at(store.now() - self.keep_us)
-        return BATCH_PAUSE_US if store.prune_access(before, IDEMPOTENCY_KEEP_US, BATCH) >= BATCH else None
 
 
 class EnforceMaxBacklog:

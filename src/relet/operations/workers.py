@@ -1,4 +1,4 @@
-"""Operations on workers and their leases: list, drain, stop, promote and recover."""
+"""Operations on workers and their leases: list, drain, stop, promote, forget and recover."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class OneWorker(Input):
 
 
 class Asked(Record, frozen=True):
-    """The ids of the worker processes that were asked to drain, stop or become active."""
+    """The ids of the worker processes that a request applied to."""
 
     sessions: list[UUID]
 
@@ -88,6 +88,28 @@ def promote(call: Invocation, params: OneWorker) -> Asked:
         f"Worker {params.worker} cannot be promoted from standby to active, because it {why}. Nothing was changed. "
         "Choose a worker that is on standby."
     )
+
+
+@act("workers.forget", "/workers/{worker}/forget")
+def forget(call: Invocation, params: OneWorker) -> Asked:
+    """Forget the `keep_…` settings of a retired worker, so that the periods of the other workers apply.
+
+    This includes the exited workers that had the same queues and the same settings.
+    """
+    recorded = call.store.recorded_retention()
+    exited = [row for row in recorded if row.ended_at is not None]
+    alike = {(row.queues, row.retention) for row in exited if row.worker == params.worker}
+    if not alike and any(row.worker == params.worker for row in recorded):
+        raise Refused(f"Worker {params.worker} has not exited, so its retention still counts. Nothing was changed.")
+    if not alike:
+        raise NotFound(
+            f"The retention of no worker named {params.worker!r} is remembered. "
+            "`relet doctor` names the workers that keep history longer than others."
+        )
+    session_ids = sorted(row.session_id for row in exited if (row.queues, row.retention) in alike)
+    call.store.forget_retention(session_ids)
+    call.audit.done = len(session_ids)
+    return Asked([UUID(bytes=session_id) for session_id in session_ids])
 
 
 def _request_exit(call: Invocation, params: OneWorker, action: Literal["drain", "stop"]) -> Asked:

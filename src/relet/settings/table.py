@@ -304,7 +304,8 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         7 * DAY,
         "How long finished jobs and their results are kept. With a day or more, PostgreSQL deletes whole days, "
-        "and so keeps most jobs up to a day longer, and some up to three days.",
+        "and so keeps most jobs up to a day longer, and some up to three days. Each `keep_…` setting applies to the "
+        "whole store, and the longest value among the workers holds.",
     ),
     Setting(
         "keep_dead",

@@ -19,6 +19,7 @@ from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.node_health import node_health_tasks
 from relet.maintain.notifications import CreateWebhookDeliveries, PruneDeliveries, ReportBudgets
 from relet.maintain.pending_check import PendingCheck
+from relet.maintain.retention import Prune, PruneAccessRecords
 from relet.maintain.schedules import FireSchedules, RecordPasses, RenameWaitingRuns, TrimContinuousRuns
 from relet.maintain.standby import AcquireSeat
 from relet.maintain.tasks import (
@@ -29,8 +30,6 @@ from relet.maintain.tasks import (
     NotifyWork,
     ProcessFanOut,
     Promote,
-    Prune,
-    PruneAccessRecords,
     Reclaim,
     ReclaimLocal,
     RepairWaiting,

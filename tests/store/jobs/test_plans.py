@@ -27,6 +27,14 @@ FEATURE_TABLES = (
     " webhook delivery spend budget usage bulk_action"
 )
 ALLOWED_SCANS = {
+    "queues_disused": {"d", "w"},  # Once an hour.
+    "queues_with_jobs": {
+        "d",
+        "relet_ready",
+        "relet_running",
+        "relet_scheduled",
+        "relet_waiting",
+    },  # When a queue retires.
     # These tables have few rows: sessions, queue settings, cancel requests and running jobs.
     "insight_jobs": {"w"},
     "insight_sessions": {"s"},

@@ -3,6 +3,7 @@
 import random
 from collections.abc import Callable
 from datetime import datetime
+from uuid import UUID
 
 import psycopg
 import pytest
@@ -338,3 +339,74 @@ def test_retention_period_shorter_than_a_day_deletes_jobs_without_waiting_for_th
 
     assert calendar.store.prune(DAY // 24, WEEK, 1000).jobs == 1
     assert calendar.rows("job") == 1
+
+
+def drop_partitions(raw: Raw, *names: str) -> None:
+    raw.execute(f"drop table {', '.join(f'relet.{name}' for name in names)}".encode())
+
+
+def test_day_with_jobs_in_the_default_partition_gets_neither_partition_and_takes_no_lock(
+    calendar: Calendar, raw: Raw, url: str
+):
+    today = calendar.partitions()[1]
+    drop_partitions(raw, f"job_{today}", f"finished_{today}")
+    put(calendar.store, calendar.new())
+
+    with psycopg.connect(url) as upkeep:
+        assert upkeep.execute("select relet.ensure_partitions()").fetchone() == (0,)
+        locks = "select count(*) from pg_locks where pid = pg_backend_pid() and mode = 'AccessExclusiveLock'"
+        assert upkeep.execute(locks).fetchone() == (0,)
+
+    assert today not in calendar.partitions() + calendar.partitions("finished")
+
+
+@pytest.mark.parametrize("missing", ["job", "finished"])
+def test_partition_without_a_twin_is_dropped_once_its_jobs_are_deleted(calendar: Calendar, raw: Raw, missing: str):
+    today = calendar.partitions()[1]
+    drop_partitions(raw, f"{missing}_{today}")
+    worker = Worker(calendar.store, lease_us=100 * DAY)
+    put(calendar.store, calendar.new())
+    worker.end(worker.take())
+
+    calendar.advance(WEEK + 2 * DAY)
+    assert calendar.rows("job") == calendar.rows("finished") == 1
+    calendar.advance(DAY)
+    assert calendar.rows("job") == 0
+    while calendar.store.prune(WEEK, WEEK, 10).has_more:
+        pass
+
+    assert today not in calendar.partitions()
+    assert calendar.partitions() == calendar.partitions("finished")
+
+
+def test_day_with_too_many_jobs_to_keep_is_counted_again_only_after_ten_minutes(calendar: Calendar, raw: Raw):
+    today = calendar.partitions()[1]
+    jobs = put(calendar.store, *[calendar.new(delay_us=50 * DAY) for _ in range(3)])
+    calendar.clock.advance(WEEK + DAY)
+    calendar.set_clock()
+
+    def is_dropped() -> bool:
+        while raw.execute("select relet.retire(%s, 2)", (WEEK,)).fetchone() != (None,):
+            pass
+        return today not in calendar.partitions()
+
+    assert not is_dropped()
+    raw.execute("delete from relet.scheduled where job_id = %s", (UUID(bytes=jobs[0]),))
+    assert not is_dropped()
+    calendar.clock.advance(601 * SECOND)
+    calendar.set_clock()
+    assert is_dropped()
+    assert calendar.rows("job") == 2
+
+
+def test_later_batches_of_a_deletion_leave_the_partitions_alone(calendar: Calendar):
+    before = calendar.partitions()
+    calendar.clock.advance(WEEK + 2 * DAY)
+    calendar.set_clock()
+
+    calendar.store.prune(WEEK, WEEK, 10, after=bytes(16))
+    assert calendar.partitions() == before
+
+    first = calendar.store.prune(WEEK, WEEK, 10)
+    assert before[0] not in calendar.partitions()
+    assert (first.has_more, first.position) == (True, None), "the next day is dropped at once"

@@ -67,6 +67,16 @@ class Workers(AdminNamespace):
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 
+    def forget(self, worker: str, *, by: str = "") -> list[UUID]:
+        """Forget the `keep_…` settings of a retired worker, by name, so that the periods of the other workers apply.
+
+        The history that only this worker wanted to keep is then deleted. The call returns the ids of all exited workers
+        that had the same queues and the same settings, because those are forgotten too.
+
+        Raises Refused if the worker is still running, and NotFound if nothing is remembered of it.
+        """
+        return run_operation(self._app, workers.forget, by, worker=worker).sessions
+
 
 class Leases(AdminNamespace):
     """Use `app.leases` to see which jobs are running now, and which worker runs each of them."""

@@ -42,6 +42,8 @@ def configure(parser: Parser) -> None:
         subparser.add_argument("--all", action="store_true", help="all live workers")
     promote = subcommands.add("promote", "make a standby worker the active one of its seat", run_promote)
     promote.add_argument("worker", metavar="WORKER", help=_WORKER_HELP)
+    forget = subcommands.add("forget", "stop keeping history for as long as a retired worker asked", run_forget)
+    forget.add_argument("worker", metavar="WORKER", help="name of a worker that has exited")
 
 
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
@@ -78,6 +80,11 @@ def run_promote(host: CommandHost, args: Namespace, out: Output) -> None:
     holder = promoted.seat_holder
     handover = f"; {holder} finishes its running jobs, and starts no more" if holder else ""
     out.info(f"{promoted.name} gets the seat {promoted.seat} within a second{handover}")
+
+
+def run_forget(host: CommandHost, args: Namespace, out: Output) -> None:
+    forgotten = host.perform(workers.forget, worker=args.worker)
+    out.record(forgotten, lambda: [f"forgot the retention of {plural(len(forgotten.sessions), 'exited worker')}"])
 
 
 def _request_shutdown(

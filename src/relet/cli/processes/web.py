@@ -13,16 +13,6 @@ from relet.cli.processes.process_log import logging_to
 
 WEB_PACKAGES = ("starlette", "uvicorn", "jinja2", "prometheus_client")
 
-GC_THRESHOLDS = (20_000, 1, 50)
-"""Garbage collector thresholds for the web server, as passed to `gc.set_threshold`.
-
-The first value is high, because each request for jobs from a remote worker creates thousands of small objects. With the
-default of 700, those objects would be scanned several times.
-
-The second value is 1, so that generation 1 is collected often and stays small. With the default of 10, one such
-collection delayed a page by 100 ms.
-"""
-
 AUTH_AUTO_BANNER = "requests from this host are admins without sign-in; behind a proxy or tunnel, start with --auth on"
 AUTH_OFF_BANNER = "sign-in is off and every request is an admin; unless your proxy signs visitors in, use --auth on"
 
@@ -126,7 +116,6 @@ def run(args: Namespace, out: Output) -> None:
         try:
             app.open()
             gc.freeze()
-            gc.set_threshold(*GC_THRESHOLDS)
             serve(app, options, emit, out.info, print_link)
         finally:
             app.close()

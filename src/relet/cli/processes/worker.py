@@ -43,13 +43,6 @@ With Python's default of 5 ms, CPU-bound tasks hold the GIL for too long. They w
 by many times that interval.
 """
 
-GC_THRESHOLDS = (20_000, 20, 50)
-"""Garbage collector thresholds for a worker, as passed to `gc.set_threshold`.
-
-Fetching 500 jobs creates thousands of small objects that live until the next fetch. With the default threshold of 700,
-scanning those objects took a fifth of the worker's time.
-"""
-
 RETRY_US = 2 * SECOND
 
 COMMON_SETTINGS = ("app", "url", "queues", "slots", "worker", "grace", "log_level")
@@ -248,12 +241,9 @@ def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) ->
 
 
 def tune_interpreter(app: App) -> None:
-    """Tune the interpreter for a worker: collect garbage less often, and switch threads more often if tasks use
-    threads.
-    """
+    """Exclude the app's imports from garbage collection, and switch threads more often if tasks use threads."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*GC_THRESHOLDS)
     if any(not task.is_async and task._spec.executor != "process" for task in app.tasks.values()):
         sys.setswitchinterval(SWITCH_SECONDS)
 

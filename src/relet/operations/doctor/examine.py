@@ -19,6 +19,7 @@ from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, DoctorInput, F
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
 from relet.operations.doctor.problems import check_problems, check_queue_limit_names
+from relet.operations.doctor.retention import check_retention
 from relet.operations.problems.snapshot import Snapshot, read_snapshot
 from relet.records.queues import CAP
 from relet.records.status import Checkup, Finding
@@ -34,6 +35,7 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_clock,
     check_nodes,
     check_queue_limit_names,
+    check_retention,
     check_flows,
     check_problems,
 )

@@ -10,6 +10,7 @@ import msgspec
 
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.rules.retention import Retention, WorkerRetention, in_force, longest
 from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
@@ -20,8 +21,10 @@ from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.deletion import abandon_batches, erase
 from relet.store.limits.breakers import wake_postponed, wake_selected_postponed
 from relet.store.metrics.costs import cost_pruning_work
+from relet.store.metrics.retired_queues import forget_retired_queues
 from relet.store.metrics.run_stats import metrics_pruning_work
 from relet.store.port.isolation import Selection
+from relet.store.port.page import FIRST_ID, LAST_ID
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.values import Pruned
 
@@ -92,10 +95,35 @@ class MaintenanceMethods(StoreMethods):
             due: int | None = tx.all("promote_next")[0][0]
             return due
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
+    def recorded_retention(self) -> list[WorkerRetention]:
+        with self._db.single_read() as tx:
+            rows = tx.all("retention_recorded")
+        decode = msgspec.json.decode
+        return [
+            WorkerRetention(session_id, worker, frozenset(decode(queues)), tasks, decode(kept, type=Retention), *times)
+            for session_id, worker, queues, tasks, kept, *times in rows
+        ]
+
+    def longest_retention(self) -> Retention:
+        return longest(in_force(self.recorded_retention(), self._read_rows("session_now")[0][0]))
+
+    def forget_retention(self, session_ids: Sequence[bytes]) -> None:
+        with self._db.write() as tx:
+            tx.many("retention_forget", [{"session_id": session_id} for session_id in session_ids])
+
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int, after: bytes | None = None) -> Pruned:
+        start = position = after or FIRST_ID
+
+        def prune_jobs(tx: Tx, selection: Selection) -> int:
+            nonlocal position
+            params = retention_params(tx, finished_older_us, start)
+            old = tx.all("prune_finished", **params, limit=selection.read_limit)
+            position = old[-1][0] if len(old) == selection.read_limit else LAST_ID
+            return self._prune_jobs(old, dead_older_us, tx, selection)
+
         pieces: dict[str, BatchWork[int]] = {
             "unused undo jobs": partial(_prune_undo_jobs, dead_older_us),
-            "old jobs": partial(self._prune_jobs, finished_older_us, dead_older_us),
+            "old jobs": prune_jobs,
             "old batches": partial(_prune_batches, finished_older_us),
             "unused limit keys": _prune_limit_keys,
             "old cancel requests": one_statement("prune_controls"),
@@ -106,12 +134,12 @@ class MaintenanceMethods(StoreMethods):
             "queues without tenants": one_statement("prune_fair"),
             **cost_pruning_work(),
             **metrics_pruning_work(),
+            "retired queues": partial(forget_retired_queues, finished_older_us),
         }
         counts = self._write_independent("prune", pieces, limit)
-        return Pruned(counts["old jobs"], has_more=max(counts.values()) >= limit)
+        return Pruned(counts["old jobs"], has_more=max(counts.values()) >= limit, position=position)
 
-    def _prune_jobs(self, finished_older_us: int, dead_older_us: int, tx: Tx, selection: Selection) -> int:
-        old = tx.all("prune_finished", **retention_params(tx, finished_older_us), limit=selection.read_limit)
+    def _prune_jobs(self, old: list[Row], dead_older_us: int, tx: Tx, selection: Selection) -> int:
         dead = tx.all("prune_dead", older_us=dead_older_us, limit=selection.read_limit - len(old))
         chosen = selection.take(old + dead, "job")
         abandon_batches(tx, sorted(job_id for (job_id,) in set(chosen).intersection(dead)))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
+import msgspec
 from msgspec.structs import asdict
 
 from relet.formats.ids import id_text
@@ -62,6 +63,7 @@ class SessionMethods(StoreMethods):
                 "fingerprints": json.dumps(info.fingerprints),
                 "timeouts": json.dumps(info.timeouts),
                 "outlasts_lease": int(info.outlasts_lease),
+                "retention": info.retention and msgspec.json.encode(info.retention).decode(),
             }
             former = info.former or _NO_SESSION
             tx.run("session_open", **asdict(info) | lists | code, lease_us=lease_us, session_id=former)

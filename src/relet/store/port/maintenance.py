@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from relet.job.lateness import StartLimits
+from relet.rules.retention import Retention, WorkerRetention
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.values import Backlog, EndedLateJobs, Pruned
 
@@ -56,9 +57,24 @@ class MaintenancePort(Protocol):
         """Return the time at which the next scheduled job is due, or None if there is none."""
         ...
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int, after: bytes | None = None) -> Pruned:
         """Delete up to `limit` finished jobs and resolved dead letters older than the given ages.
 
         The same call deletes a batch of each other kind of expired data, such as unused limit keys and old metrics.
+
+        Pass the previous batch's `position` as `after` to continue it. The call then neither reads the jobs that were
+        kept again, nor creates or drops partitions.
         """
+        ...
+
+    def recorded_retention(self) -> list[WorkerRetention]:
+        """Return the retention that workers have recorded, also if they have exited."""
+        ...
+
+    def longest_retention(self) -> Retention:
+        """Return the longest periods that workers ask for. No process may delete anything younger."""
+        ...
+
+    def forget_retention(self, session_ids: Sequence[bytes]) -> None:
+        """Remove the recorded retention of these workers, unless they are still registered."""
         ...

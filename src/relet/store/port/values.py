@@ -8,6 +8,7 @@ import msgspec
 
 from relet.job.job import Claim
 from relet.job.settlement import Settle, SettleAnswer
+from relet.rules.retention import Retention
 from relet.runtime.forksafe import cached_property
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.rows import BreakerRow
@@ -63,6 +64,8 @@ class SessionInfo(msgspec.Struct, frozen=True):
     """The timeout of each task that has one, in microseconds. Alerts use it to tell a long job from a hung one."""
     outlasts_lease: bool = False
     """Whether the worker's jobs may go on past its lease while it cannot reach the store."""
+    retention: Retention | None = None
+    """How long the worker wants history to be kept. No other worker deletes it sooner."""
 
 
 class Lane(NamedTuple):
@@ -464,6 +467,8 @@ class Pruned(NamedTuple):
     jobs: int
     has_more: bool
     """Whether expired rows of any kind may be left, so that the next batch should follow at once."""
+    position: bytes | None = None
+    """What the next batch should pass as `after`."""
 
 
 class RenamedRuns(NamedTuple):

@@ -150,16 +150,20 @@ class PostgresStore(RelationalStore):
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
         return tx.all("promote_due", limit=limit)
 
-    def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> Pruned:
+    def prune(self, finished_older_us: int, dead_older_us: int, limit: int, after: bytes | None = None) -> Pruned:
         """Delete old finished jobs and resolved dead letters.
 
         Daily partitions are dropped whole, regardless of `limit`.
         """
-        self.isolation.run_one("new partitions", partial(_create_partitions, self._db, finished_older_us))
-        dropped = self.isolation.run_one("old partitions", partial(drop_oldest_day, self._db, finished_older_us))
+        dropped = None
+        if after is None:
+            self.isolation.run_one("new partitions", partial(_create_partitions, self._db, finished_older_us))
+            dropped = self.isolation.run_one("old partitions", partial(drop_oldest_day, self._db, finished_older_us))
         swept = sum(self._write_batch("history of dropped partitions", _sweep_dropped_day))
-        pruned = super().prune(finished_older_us, dead_older_us, limit)
-        return Pruned(pruned.jobs + (dropped or 0), has_more=pruned.has_more or dropped is not None or swept > 0)
+        pruned = super().prune(finished_older_us, dead_older_us, limit, after)
+        if dropped is not None:  # The next batch starts over, because another day may be due.
+            return Pruned(pruned.jobs + dropped, has_more=True)
+        return pruned._replace(has_more=pruned.has_more or swept > 0)
 
     def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
         if job_ids:

@@ -50,14 +50,14 @@ where reopen_at is not null and reopen_at <= relet.now_us();
 
 -- name: prune_finished
 -- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept.
--- `db/retention.py` explains the two ranges of ids.
+-- `db/retention.py` explains the two ranges of ids. The previous batch has read the ids up to `:least`.
 select f.job_id from (
-    select job_id, finished_at from relet.finished where job_id < :before
+    select job_id, finished_at from relet.finished where job_id > :least and job_id < :before
     union all
     select job_id, finished_at from relet.finished where job_id > :past) f
 where f.finished_at < relet.now_us() - :older_us
   and not exists (relet.needed_by(f.job_id))
-limit :limit;
+order by f.job_id limit :limit;
 
 -- name: prune_dead
 -- Return the dead letters that were resolved long enough ago. Unresolved ones never expire. The rows stay locked until
@@ -69,8 +69,15 @@ where d.resolved = 1 and d.resolved_at < (select relet.now_us() - :older_us)
 order by d.resolved_at limit :limit
 for update skip locked;
 
+-- name: retention_recorded
+select s.id, s.worker, s.queues, s.tasks, s.retention, coalesce(s.loaded_at, s.started_at), s.ended_at
+from relet.session s where s.retention is not null;
+
+-- name: retention_forget
+update relet.session set retention = null where id = :session_id and ended_at is not null;
+
 -- name: prune_sessions
-delete from relet.session where ended_at is not null and ended_at < relet.now_us() - :older_us
+delete from relet.session where ended_at is not null and ended_at < relet.now_us() - :older_us and retention is null
   and not exists (select 1 from relet.running r where r.session_id = relet.session.id);
 
 -- name: prune_suspects

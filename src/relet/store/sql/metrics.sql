@@ -186,3 +186,22 @@ where at < (select relet.now_us()) - :older_us
 -- name: workers_live
 select s.worker, s.id from relet.session s
 where s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock();
+
+-- name: queues_disused
+-- Return the queues with metrics that have had no run for `:older_us`. Cancellations leave no time in the totals, so
+-- the hourly statistics count too. A queue with a limit, a pause or unfinished jobs usually has samples of its depth.
+select u.queue from (
+    select f.queue, coalesce(f.ran_at, 0) as used_at from relet.figure f where f.step_us = 0
+    union all select w.queue, w.since_at from relet.watched w) u
+group by u.queue having max(u.used_at) < relet.now_us() - :older_us
+except select d.queue from relet.depth d
+except select f.queue from relet.figure f where f.step_us = 3600000000;
+
+-- name: queues_with_jobs
+-- Return the queues of all unfinished jobs and dead letters. This reads every one of them.
+select queue from relet.ready union select queue from relet.scheduled union select queue from relet.waiting
+union select queue from relet.running
+union select coalesce(d.queue, (select j.queue from relet.job j where j.id = d.job_id)) from relet.dead d where d.resolved = 0;
+
+-- name: stats_forget_queue
+delete from relet.figure where step_us = 0 and at = 0 and queue = :queue;

@@ -225,7 +225,8 @@ create table relet_session (
     fingerprints text,                  -- A JSON object by task name. See `task_fingerprint`.
     loaded_at integer,                  -- The start of the process's first session.
     timeouts text,                      -- A JSON object by task name. Null for older workers.
-    outlasts_lease integer not null default 0 -- 1 if its jobs may go on past its lease in an outage.
+    outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
+    retention text                      -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one

@@ -14,6 +14,7 @@ from relet.maintain.metrics import WriteMetrics
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.tasks import NotifyWork, report_reclaimed
+from relet.rules.retention import Retention
 from relet.runtime.clock import DAY, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter
 from relet.settings import Settings
@@ -65,6 +66,11 @@ class RemoteMaintenance:
         self._webhooks.drain(1)
         self._webhooks.wait(5)
         self.waiters.close()
+
+
+def given_retention(settings: Settings) -> Retention:
+    """Return the retention periods that were set for this server, which its remote workers record as theirs."""
+    return Retention(*(getattr(settings, f"{name}_us") if name in settings.given else 0 for name in RETENTION))
 
 
 def _without_default_retention(settings: Settings) -> Settings:

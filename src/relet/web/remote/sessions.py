@@ -26,6 +26,7 @@ from relet.runtime.version import __version__
 from relet.store.port.rows import SessionRow
 from relet.store.port.values import SessionInfo
 from relet.web.remote.declarations import declare_as_server
+from relet.web.remote.maintenance import given_retention
 from relet.web.remote.protocol import ClosedSession, NewSession, OpenedSession
 from relet.web.remote.server import RemoteCall, RemoteServer
 from relet.work.registry import timeouts_of
@@ -54,6 +55,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
         request.slots,
         version=__version__,
         timeouts=timeouts_of(app.tasks),
+        retention=given_retention(app.settings),
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
     report_declaration_conflicts(declare_as_server(call.store, app), server.emit)

@@ -10,6 +10,8 @@ import msgspec
 from relet.errors import SettingsError
 from relet.job.chunk import ChunkSpec
 from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
+from relet.rules.retention import Retention
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.settings import Settings
@@ -189,6 +191,8 @@ def session_info(
     registry: Registry,
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
+    only_sends_webhooks = tuple(settings.queues) == (webhook.QUEUE,)
+    retention = Retention(settings.keep_finished_us, settings.keep_dead_us, settings.keep_audit_us)
     return SessionInfo(
         session_id,
         settings.worker,
@@ -208,4 +212,5 @@ def session_info(
         fingerprints=fingerprints_of(registry),
         timeouts=timeouts_of(registry),
         outlasts_lease=bool(settings.outage_grace_us) or any(task._spec.is_adapted for task in registry.values()),
+        retention=None if only_sends_webhooks else retention,
     )

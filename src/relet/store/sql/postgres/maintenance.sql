@@ -48,8 +48,10 @@ select relet.sweep_retired(:limit::int4);
 -- first query scans by id the days that should have been dropped but had too many jobs to keep. The second uses the
 -- range index to find jobs that finished before the time in their id.
 -- With a retention period below a day, jobs do not wait for their partition: all ids before `:before` are scanned.
+-- The previous batch has scanned the ids up to `:least`.
 (select f.job_id from relet.finished f
- where f.job_id < (select case when :older_us < 86400000000 then :before
+ where f.job_id > :least
+   and f.job_id < (select case when :older_us < 86400000000 then :before
                                else relet.day_id(relet.now_us() - :older_us - 172800000000) end)
    and f.finished_at < (select relet.now_us() - :older_us)
    and not exists (relet.needed_by(f.job_id))
@@ -58,7 +60,7 @@ union
 (select early from relet.finished_early((select relet.day_id(relet.now_us() - :older_us + 86400000000)),
                                     (select relet.now_us() - :older_us), :limit::int4) early
  where not exists (relet.needed_by(early)))
-limit :limit;
+order by 1 limit :limit;
 
 -- name: erase_lock
 -- Lock and return the jobs for which no log line is being written right now. The others are skipped until the next
