@@ -1,7 +1,7 @@
 """How the members of a group or chord are written. No worker runs here, unless a test says so."""
 
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -139,6 +139,19 @@ def test_rollback_discards_a_group(shop):
         raise LookupError
 
     assert sent(shop) == []
+
+
+@pytest.mark.usefixtures("no_timer")
+def test_rollback_inside_the_generator_spares_the_members(shop):
+    def members():
+        yield from (shop.tasks.add.s(n, n) for n in range(6))
+        with suppress(LookupError), shop.relet.transaction():
+            group(shop.tasks.add.s(n, n) for n in (-2, -1)).delay()
+            raise LookupError
+
+    group(members()).delay()
+
+    assert sent(shop) == [*range(6)]
 
 
 @contextmanager

@@ -49,6 +49,8 @@ class GroupWriter:
         self._has_raised = False
         """True if the sender's latest write of a batch has failed."""
         self._written = 0
+        self._in_doubt = 0
+        """The number of members whose write has had an unknown outcome."""
 
     def serves(self, bridge: Bridge) -> bool:
         """Return whether the caller may use this writer. A context variable also reaches other threads and children."""
@@ -75,8 +77,12 @@ class GroupWriter:
                     write_alone(self._bridge, job)
                 self._written += 1
 
-    def flush(self) -> None:
-        """Write the members that are still waiting."""
+    def make_way(self) -> None:
+        """Write the waiting members before another group, unless a transaction around that group could discard them."""
+        if self._jobs and self._bridge.commits_at_once():
+            self._flush()
+
+    def _flush(self) -> None:
         with self._lock:
             self._write_batch()
 
@@ -85,10 +91,10 @@ class GroupWriter:
         self._owner = None
         try:
             if error is None:
-                self.flush()
+                self._flush()
             elif self._jobs and not self._has_raised and not self._was_rolled_back():
                 try:
-                    self.flush()
+                    self._flush()
                 except Exception as second:  # noqa: BLE001  the caller must get the first error
                     error.add_note(f"The last {len(self._jobs):,} tasks before this error were not sent: {second}")
         finally:
@@ -127,7 +133,8 @@ class GroupWriter:
         with self._lock, suppress(Exception):
             if self._timer is threading.current_thread() and not self._was_tried:
                 self._was_tried = True
-                self._bridge.try_enqueue(self._jobs)
+                with self._describing_errors(len(self._jobs)):
+                    self._bridge.try_enqueue(self._jobs)
                 self._after_write()
 
     def _write_batch(self) -> None:
@@ -142,6 +149,7 @@ class GroupWriter:
     def _after_write(self) -> None:
         jobs = self._jobs
         self._written += len(jobs)
+        self._in_doubt = 0
         self._clear()
         index_relatives(self._bridge, jobs)
 
@@ -159,7 +167,9 @@ class GroupWriter:
         try:
             yield
         except ReletError as error:
-            unknown = f", and {count:,} more may have been" if isinstance(error, OutcomeUnknown) else ""
+            if isinstance(error, OutcomeUnknown):
+                self._in_doubt = count
+            unknown = f", and {self._in_doubt:,} more may have been" if self._in_doubt else ""
             progress = (
                 f"Of this group, {self._written:,} tasks had already been sent{unknown}. The others were not. If you "
                 "send the whole group again, the tasks that were sent run twice."
@@ -181,7 +191,7 @@ def write_alone(bridge: Bridge, job: NewJob) -> None:
 def writing_groups(bridge: Bridge, acquire_producer: Any) -> Generator[Any]:
     """Enter Celery's context manager for a producer. The members that the block sends are written by its end."""
     if outer := current_writer(bridge):  # A chord inside a group must not overtake the members before it.
-        outer.flush()
+        outer.make_way()
     with acquire_producer as producer:
         writer = GroupWriter(bridge)
         token = _CURRENT.set(writer)
