@@ -60,6 +60,7 @@ def repetitions(store: PostgresStore) -> dict[str, Callable[[], object]]:
         "the same id, rerun": lambda: put(store, rerun),
         "a taken key": lambda: put(store, new(unique="existing")),
         "a job's idempotency key": lambda: put(store, new(idempotency_key="k")),
+        "a tenant's key": lambda: put(store, new(queue="shared", options=Options(fair="ann"), idempotency_key="t")),
         "cancel": lambda: store.cancel(doomed, "", "ann", 0),
         "resume a queue": lambda: store.resume_queue("default"),
         "put a schedule": lambda: store.put_schedule(nightly, "ann"),

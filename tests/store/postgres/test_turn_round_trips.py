@@ -148,3 +148,8 @@ def test_enqueue_with_an_idempotency_key_takes_one_round_trip(worker: Worker, pr
     }
     for kind, fields in kinds.items():
         assert [enqueue(idempotency_key=kind, **fields) for _ in range(2)] == [(True, 1), (False, 1)], kind
+
+    tenant = {"queue": "shared", "options": Options(fair="ann")}
+    for key in ("prepares the statements", "tenant"):
+        found = [enqueue(idempotency_key=key, **tenant) for _ in range(2)]
+    assert found == [(True, 1), (False, 2)]

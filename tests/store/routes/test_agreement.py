@@ -168,6 +168,16 @@ def once(number: int, key: str, **fields: Any) -> Enqueue:
         pytest.param([Enqueue((job(1, unique="k"),)), once(2, "p", unique="k"), once(3, "p")], "#1", id="duplicate"),
         pytest.param([once(1, "p", queue="tenants"), once(2, "p")], "#1", id="shared queue"),
         pytest.param([once(1, "p", gates=((LIMIT, "", 1),)), once(2, "p")], "#1", id="limit"),
+        *(
+            pytest.param([*before, once(1, "p", **fields), *after], owner, id=f"{next(iter(fields))}, {case}")
+            for fields in ({"fair": "bob", "queue": "closable"}, {"order": "x", "queue": "closable"})
+            for case, before, after, owner in (
+                ("lost reply", [], [once(1, "p", **fields)], "#1"),
+                ("repeat", [], [once(2, "p", **fields)], "#1"),
+                ("repeat into a closed queue", [], [CloseQueue("closable"), once(2, "p", **fields)], "#1"),
+                ("refused first", [CloseQueue("closable")], [once(2, "p")], "#2"),
+            )
+        ),
     ],
 )
 def test_idempotency_key_of_a_single_job_leads_to_the_job_that_was_kept(routes: Routes, steps: list[Step], owner: str):

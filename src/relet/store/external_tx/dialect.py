@@ -69,10 +69,11 @@ def postgres_dialect(schema: str) -> Dialect:
         }
 
     texts = load("postgres")
+    first = [texts["part_queues"], texts["part_keyless"], texts["part_fresh"]]
     for name, state_part in PARTS.items():
         rest = [texts["part_inserted"], texts[state_part], texts["part_closed"]]
-        texts[name] = "\n".join([texts["part_fresh"], *rest])
-        texts[f"{name}_repeatable"] = "\n".join([texts["part_fresh"], texts["part_repeatable"], *rest])
+        texts[name] = "\n".join([*first, *rest])
+        texts[f"{name}_repeatable"] = "\n".join([*first, texts["part_repeatable"], *rest])
     names = {name: tuple(parameters(text)) for name, text in texts.items()}
 
     def pack(step: SqlStep) -> Sequence[Params]:

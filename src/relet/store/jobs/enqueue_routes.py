@@ -65,7 +65,9 @@ def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: f
         if is_single and Route.SINGLE in offered and (features or is_idempotent or Route.PLAIN not in offered):
             return Route.SINGLE
         route = _ROUTE_BY_ONLY_FEATURE.get(features)
-        if route is not None and route in offered and not is_idempotent and (route is Route.PLAIN or _are_due(jobs)):
+        if is_idempotent and (len(jobs) > 1 or route is Route.PLAIN):
+            return Route.GENERAL
+        if route is not None and route in offered and (route is Route.PLAIN or _are_due(jobs)):
             return route
     if is_idempotent or (features & _UNIQUE and not only_drops_duplicates(jobs)):
         return Route.GENERAL

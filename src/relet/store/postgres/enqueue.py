@@ -43,10 +43,11 @@ _ARRAYS = Arrays(ids, texts, integers)
 
 
 @cache
-def _statement(schema: str, state_part: str, repeatable: bool) -> Prepared:
+def _statement(schema: str, state_part: str, repeatable: bool, is_keyed: bool = False) -> Prepared:
     part = load("postgres")
-    names = ["part_fresh"] + ["part_repeatable"] * repeatable + ["part_inserted", state_part, "part_closed"]
-    return prepare(f"bulk_{state_part}{repeatable:d}", "\n".join(part[name] for name in names), schema)
+    names = ["part_queues", "part_keyed" if is_keyed else "part_keyless", "part_fresh"]
+    names += ["part_repeatable"] * repeatable + ["part_inserted", state_part, "part_closed"]
+    return prepare(f"bulk_{state_part}{repeatable:d}{is_keyed:d}", "\n".join(part[name] for name in names), schema)
 
 
 def insert_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
@@ -69,13 +70,20 @@ class SharedQueue(Exception):
     """
 
 
+class KeyNotTaken(Exception):
+    """Raised internally when a job with an idempotency key was not inserted, usually because it is a repeat."""
+
+
 def _raise_refusal(closed: Sequence[Row]) -> None:
     """Raise an error if an insert of jobs was rejected. `closed` lists the queues that rejected it.
 
     Raises Refused if the queue is closed to new jobs. Raises SharedQueue if the queue is shared fairly among tenants.
-    Such a queue needs a different INSERT statement, with which the caller can retry.
+    Such a queue needs a different INSERT statement, with which the caller can retry. A job with an idempotency key
+    raises KeyNotTaken instead.
     """
     for name, by, reason in closed:
+        if name is None:
+            raise KeyNotTaken
         raise SharedQueue(name) if by is None else queue_closed_error(name, by, reason)
 
 
@@ -117,7 +125,7 @@ def run_insert(tx: PostgresTx, statement: Prepared, values: Iterator[Values], jo
 def _chunk_values(statement: Prepared, jobs: Sequence[NewJob], extra: ExtraColumns | None) -> Iterator[Values]:
     for start in range(0, len(jobs), CHUNK):
         chunk = jobs[start : start + CHUNK]
-        params = _ARRAYS.columns(chunk)
+        params = _ARRAYS.columns(chunk) | {"idempotency_key": chunk[0].idempotency_key}
         yield statement.values(params if extra is None else params | extra(chunk))
 
 
@@ -186,8 +194,8 @@ def insert_fair_share_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], 
         ("part_placed", _tenant_columns, [due_now] if due_now else []),
     )
     for part, extra, groups in variants:
-        statement = _statement(schema, part, repeatable)
         for group in groups:
+            statement = _statement(schema, part, repeatable, group[0].idempotency_key is not None)
             run_insert(tx, statement, _chunk_values(statement, group, extra), len(group))
 
 
@@ -197,7 +205,7 @@ def insert_ordered_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, 
     Pass only jobs that are due now and need to wait for nothing but their turn. See `insert_jobs` for the meaning of
     `repeatable` and for the errors.
     """
-    statement = _statement(schema, "part_ordered", repeatable)
+    statement = _statement(schema, "part_ordered", repeatable, jobs[0].idempotency_key is not None)
     run_insert(tx, statement, _chunk_values(statement, jobs, _order_key_columns), len(jobs))
 
 

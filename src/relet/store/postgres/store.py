@@ -53,6 +53,7 @@ from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.effects import PostgresEffects
 from relet.store.postgres.enqueue import (
+    KeyNotTaken,
     SharedQueue,
     insert_fair_share_jobs,
     insert_in_bulk,
@@ -224,6 +225,14 @@ class PostgresStore(RelationalStore):
     def _write_fast(self, route: Route, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued] | None:
         if route is Route.SINGLE:
             return self._write_single(jobs[0])
+        try:
+            return self._write_inserts(route, jobs, batches)
+        except KeyNotTaken:
+            return self._answer_repeat(jobs[0])
+
+    def _write_inserts(
+        self, route: Route, jobs: Sequence[NewJob], batches: Sequence[NewBatch]
+    ) -> list[Enqueued] | None:
         # The first attempt assumes that the jobs are new and that no queue is shared between tenants.
         repeatable = maybe_shared = False
         while True:
@@ -254,6 +263,12 @@ class PostgresStore(RelationalStore):
                 repeatable = True
             else:
                 return [answers.get(job.id) or Enqueued(job.id, True) for job in jobs]
+
+    def _answer_repeat(self, job: NewJob) -> list[Enqueued] | None:
+        """Return the other job that has this job's idempotency key, or None if there is none."""
+        with self._db.single_write() as tx:
+            owners = tx.all("idempotency_repeat", idempotency_key=job.idempotency_key, id=job.id)
+        return [Enqueued(owners[0][0], False)] if owners else None
 
     def _write_single(self, job: NewJob) -> list[Enqueued] | None:
         external = self._db.in_long_transaction

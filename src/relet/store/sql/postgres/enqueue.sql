@@ -1,14 +1,27 @@
 -- Bulk enqueue on PostgreSQL: all jobs of a call in one statement, which `postgres/enqueue.py` composes from the
 -- `part_` fragments. An empty array means null for every job.
 
--- name: part_fresh
--- Insert the new jobs. Nothing is inserted if one of the queues is closed. The same holds if a queue uses fair share
--- and these jobs do not, and the caller then writes them again with fair share. Only inserted jobs get a state row.
-with closed as materialized (
+-- name: part_queues
+-- Find a queue that is closed, or that uses fair share although these jobs do not. The caller then writes them again
+-- with fair share.
+with refusal as materialized (
     select q.name, case when q.reopen_at <= relet.now_us() then null else q.closed_by end as closed_by, q.close_reason from relet.queue q
     where q.name = any(:name_texts) and (q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us())
                                          or q.fair = 1 and :flags & 64 = 0)
     order by q.closed_at is null, q.name limit 1),
+
+-- name: part_keyless
+closed as (select * from refusal),
+
+-- name: part_keyed
+-- Take the idempotency key of a single job. If that fails for any reason, `closed` has a row without a name.
+keyed as (
+    insert into relet.idempotency_key (key, job_id) select :idempotency_key, (:new_ids)[1] where not exists (select 1 from refusal)
+    on conflict do nothing returning 1),
+closed as (select null::text as name, null::text as closed_by, null::text as close_reason where not exists (select 1 from keyed)),
+
+-- name: part_fresh
+-- Insert the new jobs, unless `closed` has a row. Only inserted jobs get a state row.
 clock as materialized (select relet.now_us() as now),
 fresh as (
     insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
@@ -85,6 +98,12 @@ select outcome, holder, holder_options, notifications
 from relet.enqueue_single_once(:idempotency_key, :id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags,
                                :run_at, :delay_us, :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1)
 where :key is null or current_setting('transaction_isolation') = 'read committed';
+
+-- name: idempotency_repeat
+-- Return the other job that has this key. The message makes the commit wait for the synchronous standby, which may not
+-- have that job yet.
+select k.job_id, case when current_setting('synchronous_standby_names') <> '' then pg_logical_emit_message(true, 'relet', '') is null end
+from relet.idempotency_key k where k.key = :idempotency_key and k.job_id <> :id;
 
 -- name: unique_known
 -- If the job exists, return whether this transaction reads from an old snapshot, and the job's due time. An old snapshot
