@@ -275,10 +275,7 @@ class Store(
         ...
 
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
-        """Record whether a worker is idle and must be notified of new jobs.
-
-        This is needed only if the worker listens for notifications on one connection and claims jobs through another.
-        """
+        """Record whether a worker that listens on one connection and claims on another is waiting for new jobs."""
         ...
 
     def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
