@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -107,6 +108,8 @@ def main() -> int:
     parser.add_argument("--write", action="store_true", help="put the table into the production guide")
     add_tables_flag(parser)
     args = parser.parse_args()
+    # Exiting through SystemExit also stops the worker and the database server.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     usages: list[list[Usage]] = []
     for engine in ("sqlite", "postgres"):
         with open_testbed(engine) as testbed:
