@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from relet.job.state import State
 from relet.operations.matching import Matcher
+from relet.runtime.clock import pause
 from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import LAST_ID, Window
 from relet.store.port.rows import DeadFilter, DeadRow, JobRow
@@ -27,6 +28,11 @@ SCAN_WINDOW = 20_000
 """The most jobs that one statement examines."""
 _GROWTH = 4
 """The ratio of each window to the one before it, and of the first window to the number of rows wanted."""
+_JOBS_PER_PAUSE_US = 4
+"""A scan pauses a microsecond for this many jobs, which is 5 ms after a full window.
+
+SQLite can reuse its write-ahead log only after a checkpoint during which no older read is open.
+"""
 
 
 class Page(NamedTuple, Generic[T]):
@@ -149,6 +155,7 @@ def _windows(next_window: Callable[[bytes | None, int], Window], before: bytes |
         yield window
         if window.least is None:
             return
+        pause(size // _JOBS_PER_PAUSE_US)
         before = window.least
         size *= _GROWTH
 
