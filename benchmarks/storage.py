@@ -8,6 +8,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing
 from typing import NamedTuple
 
@@ -26,14 +27,10 @@ RESULT_DAYS = 1
 _MODULE = "benchmarks.storage_jobs"
 _CELERY_WORKER = ("celery", "-A", f"{_MODULE}:celery", "worker", "-c", "1")
 _POSTGRES_USAGE = """
-    select sum(pg_total_relation_size(relid)) filter (where relname not in ('ready', 'running', 'adapter_value'))::float8,
-           pg_total_relation_size('relet.adapter_value')::float8, (pg_current_wal_insert_lsn() - '0/0')::float8
-    from pg_stat_user_tables"""
+    select sum(pg_total_relation_size(relid))::float8, (pg_current_wal_insert_lsn() - '0/0')::float8
+    from pg_stat_user_tables where relname not in ('ready', 'running', 'adapter_value')"""
 """The tables `ready` and `running` are left out, because autovacuum frees their rows for the next jobs."""
-_SQLITE_USAGE = """
-    select total(pgsize) filter (where name not like '%relet_adapter_value%'),
-           total(pgsize) filter (where name like '%relet_adapter_value%'), 0
-    from dbstat"""
+_SQLITE_USAGE = "select total(pgsize), 0 from dbstat where name not like '%relet_adapter_value%'"
 
 
 class Kind(NamedTuple):
@@ -60,12 +57,27 @@ class Usage(NamedTuple):
     wal: float
 
 
-def _usage(url: str) -> Usage:
+def _jobs_and_wal(url: str) -> tuple[float, float]:
     if url.startswith("sqlite"):
         with closing(sqlite3.connect(url.removeprefix("sqlite:///"))) as file:
-            return Usage(*file.execute(_SQLITE_USAGE).fetchone())
+            return file.execute(_SQLITE_USAGE).fetchone()
     with psycopg.connect(url) as server:
-        return Usage(*server.execute(_POSTGRES_USAGE).fetchall()[0])
+        return server.execute(_POSTGRES_USAGE).fetchall()[0]
+
+
+def _results(url: str) -> float:
+    """Return the bytes of Celery's results. Events share their table, but expire soon, so they are deleted first."""
+    expiring = f"expires_at < {int((time.time() + 3600) * 1e6)}"
+    if url.startswith("sqlite"):
+        with closing(sqlite3.connect(url.removeprefix("sqlite:///"))) as file:
+            file.executescript(f"delete from relet_adapter_value where {expiring}; vacuum")
+            return file.execute("select total(pgsize) from dbstat where name like '%relet_adapter_value%'").fetchone()[
+                0
+            ]
+    with psycopg.connect(url, autocommit=True) as server:
+        server.execute(f"delete from relet.adapter_value where {expiring}")
+        server.execute("vacuum full relet.adapter_value")
+        return server.execute("select pg_total_relation_size('relet.adapter_value')").fetchall()[0][0]
 
 
 def measure(testbed: Testbed, kind: Kind, count: int) -> Usage:
@@ -77,14 +89,15 @@ def measure(testbed: Testbed, kind: Kind, count: int) -> Usage:
     with (testbed.home / f"worker{len(testbed.workers)}.log").open("wb") as log:
         worker = subprocess.Popen([sys.executable, "-m", *kind.worker], env=environment, stdout=log, stderr=log)
     testbed.workers.append(worker)
-    readings: list[Usage] = []
+    readings: list[tuple[float, float]] = []
     try:
         for jobs in (WARM_UP_JOBS, count):
             subprocess.run([sys.executable, "-m", _MODULE, kind.name, str(jobs)], env=environment, check=True)
-            readings.append(_usage(url))
+            readings.append(_jobs_and_wal(url))
     finally:
         testbed.stop_process(worker)
-    return Usage(*((after - before) / count for before, after in zip(*readings, strict=True)))
+    stored, wal = ((after - before) / count for before, after in zip(*readings, strict=True))
+    return Usage(stored, _results(url) / (WARM_UP_JOBS + count) if kind.backend else 0, wal)
 
 
 def table(sqlite: list[Usage], postgres: list[Usage]) -> str:
