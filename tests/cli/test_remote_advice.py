@@ -1,11 +1,13 @@
 """Commands do not advise `relet worker` for jobs that it would never claim."""
 
+import re
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from relet import App
+from relet.job.job import NewJob, Options
 from relet.store.port.values import SessionInfo
 from tests.cli.conftest import LEASE_US, Cli
 
@@ -40,3 +42,20 @@ def test_status_suggests_a_remote_worker_when_the_last_worker_of_the_queue_was_r
     assert ADVICE in status
     assert "relet worker -q mail" in status
     assert not (tmp_path / "imported").exists()
+
+
+def test_no_command_advises_relet_worker_for_celery_tasks(cli: Cli, tmp_path: Path):
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:
+        job = NewJob(app.ids.job(), "proj.mail", "mail", options=Options(external_id="a-celery-id"))
+        store.enqueue([job])
+    for command in (["why", job.id.hex()], ["status"], ["doctor"], ["workers", "ls"]):
+        result = cli(*command, "--url", app.url)
+        assert "your Celery worker" in result.out + result.err
+        assert not re.search(r"relet worker\b", result.out + result.err)
+
+
+def test_short_name_finds_the_delayed_job_of_a_task_that_has_never_run(cli: Cli, tmp_path: Path):
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:
+        job = app.enqueue_by_name("shop.remind", {}, delay="7d")
+        store.enqueue([NewJob(job_id, "shop.mail") for job_id in app.ids.jobs(300)])
+    assert str(job.id) in cli("jobs", "ls", "--task", "remind", "--json", "--url", app.url).out

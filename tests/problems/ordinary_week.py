@@ -7,8 +7,10 @@ from relet import Context, Flow, Reject, Retry, RetryLater, Snooze
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.job import Options
 from relet.maintain.schedules import FireSchedules
+from relet.rules.monitoring.run_stats import COLUMNS
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.events import silent
+from relet.store.port.metrics import PendingStats
 from relet.store.port.problems import MAX_STUCK_JOBS
 from tests.problems.incidents import Repair
 from tests.problems.situations import BusyShop, Situation, job_hangs
@@ -93,6 +95,34 @@ def batches_outgrow_the_workers(shop: BusyShop) -> Repair:
         shop.enqueue(30)
         keep(shop, 180, 20, partial(run_some, shop, 1))
     return partial(catch_up, shop)
+
+
+def runs_become_slower(shop: BusyShop) -> Repair:
+    def run_one(seconds: int) -> None:
+        """Record a run of no duration, and one of this duration."""
+        run_some(shop, 1)
+        row = dict.fromkeys(COLUMNS, 0) | {"run_us": seconds * SECOND, "run_13": 1}
+        shop.store.add_run_stats(PendingStats({("default", "work"): [row[column] for column in COLUMNS]}, {}))
+
+    shop.enqueue(10)
+    for _ in range(10):
+        run_one(6)
+    shop.advance(2 * HOUR)
+    keep(shop, 200, 10, partial(shop.enqueue, 5), partial(run_one, 60))
+    return partial(catch_up, shop)
+
+
+def nightly_report_takes_two_hours(shop: BusyShop) -> None:
+    for night in range(4):
+        shop.add()
+        claim = shop.begin()
+        if night < 3:
+            shop.advance(2 * HOUR)
+        else:
+            shop.check_alerts(4, step_us=30 * MINUTE)
+        shop.finish(claim)
+        row = dict.fromkeys(COLUMNS, 0) | {"run_us": 2 * HOUR, "run_16": 1, "run_max_us": 2 * HOUR}
+        shop.store.add_run_stats(PendingStats({("default", "work"): [row[column] for column in COLUMNS]}, {}))
 
 
 def backfill_is_enqueued_slowly(shop: BusyShop) -> None:
@@ -380,6 +410,7 @@ HARMLESS = {
     "a short wait behind urgent jobs": Situation(partial(urgent_jobs_come_first, task="export", minutes=50)),
     "flows wait for three days": Situation(partial(flows_wait, timeout="7d")),
     "a routine is slower than its interval": Situation(routine_is_slower_than_its_interval),
+    "a nightly report takes its usual two hours": Situation(nightly_report_takes_two_hours),
     "a backfill shrinks": Situation(partial(backlog_changes, first=40, arrive=1, leave=2)),
     "a tenant's backfill shrinks": Situation(partial(tenant_has_a_backlog, arrive=0)),
     "a backfill is enqueued slowly": Situation(backfill_is_enqueued_slowly),
@@ -431,6 +462,10 @@ HARMFUL = {
     "a routine hangs": Situation(partial(routine_hangs, successes=3, minutes=20), "warning", "skipped 2 due times"),
     "a routine's first run hangs": Situation(partial(routine_hangs, successes=0, minutes=70), "warning", "skipped 7"),
     "a task's first run hangs": Situation(first_run_hangs, "warning critical", "1 running job of work"),
+    "runs become slower": Situation(runs_become_slower, "warning critical", "now takes 30s, against"),
+    "a backlog stays long for hours": Situation(
+        partial(backlog_changes, first=30, arrive=2, leave=2, minutes=240), "warning", "not shrinking"
+    ),
     "a backlog stays long": Situation(
         partial(backlog_changes, first=15, arrive=1, leave=1), "warning", "not shrinking"
     ),

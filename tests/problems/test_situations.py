@@ -18,6 +18,7 @@ from relet.maintain.store_alerts import StoreWatch
 from relet.operations.doctor.examine import read_doctor_input
 from relet.operations.doctor.problems import check_problems
 from relet.operations.problems.failure_groups import MAX_CAUSES_PER_TASK
+from relet.rules.monitoring.health import HealthTally, Rules
 from relet.runtime.events import silent
 from relet.store.open import open_store
 from relet.testing import relet_test
@@ -273,3 +274,44 @@ def test_unreachable_store_alerts_the_channels_that_were_last_read(shop: BusySho
                 shop.advance(MINUTE)
                 watch.check()
             assert severities(pager) == ["critical", "resolved"][:sent]
+
+
+@sqlite_only
+def test_store_that_refuses_writes_alerts_the_channels(shop: BusyShop, pager: Receiver):
+    refusal = "create trigger refuse before update on relet_alert_channel begin select raise(fail, 'full'); end"
+    watch = StoreWatch(shop.bed.open, shop.app.settings, shop.clock, silent)
+    for statement, minutes, sent in (("select 1", 9, 0), (refusal, 9, 1), ("drop trigger refuse", 3, 2)):
+        shop.bed.rows(statement)
+        for _ in range(minutes):
+            shop.advance(MINUTE)
+            watch.check()
+        assert severities(pager) == ["critical", "resolved"][:sent]
+    assert "cannot write to the store" in str(bodies(pager)[0])
+    assert shop.store.alert_channels()[0].is_due, "the check leaves the sending to others"
+
+
+@sqlite_only
+def test_current_failures_come_before_old_ones_and_the_most_frequent_first(shop: BusyShop):
+    shop.enqueue(1, "charge", "old")
+    shop.work()
+    shop.advance(3 * 24 * HOUR)
+    for error, count in (("rare", 1), ("frequent", 3)):
+        shop.enqueue(count, "charge", error)
+        shop.enqueue(1, "charge", "")
+        shop.work()
+        shop.advance(MINUTE)
+    errors = [one.what.split()[-1] for one in shop.problems() if one.kind == "jobs_failing"]
+    assert errors == ["frequent", "rare", "old"]
+
+
+@pytest.mark.parametrize(("task", "is_named"), [("charge", True), ("work", False)])
+def test_failing_worker_is_named_only_if_the_same_task_succeeds_elsewhere(shop: BusyShop, task: str, is_named: bool):
+    shop.start_worker("broken")
+    shop.store.evaluate_worker_health("broken", HealthTally(0, 9), Rules())
+    shop.advance(6 * MINUTE)
+    shop.enqueue(1, "charge")
+    shop.enqueue(5, task, *[""] * is_named)
+    shop.work()
+    (problem,) = (one for one in shop.problems() if one.kind == "worker_failing")
+    assert problem.alert == ("warning" if is_named else None)
+    assert problem.next.startswith("relet workers drain broken") == is_named

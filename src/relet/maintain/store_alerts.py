@@ -1,4 +1,4 @@
-"""Tell the alert channels when the store is unreachable. `relet web` does this in a thread of its own.
+"""Tell the alert channels when the store is unreachable or refuses writes. `relet web` does this in a thread of its own.
 
 Without the store, servers cannot agree on who sends the alert, so each one does. Its state is kept in memory.
 """
@@ -15,9 +15,10 @@ from relet.outbound.alert_messages import Source
 from relet.outbound.alerts import AlertSender, can_send
 from relet.records.output import safe_text
 from relet.rules.monitoring.alerts import Alert, AlertState
-from relet.runtime.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock, Ids
 from relet.runtime.events import Emitter
 from relet.settings import Settings
+from relet.store.port.alerts import AlertChannelRow
 from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
@@ -25,7 +26,7 @@ KEY = "store_unreachable"
 
 
 class StoreWatch:
-    """Remembers the alert channels, and alerts them once the store has been unreachable for `alert_after`."""
+    """Remembers the alert channels, and alerts them once the store has been unusable for `alert_after`."""
 
     def __init__(self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter) -> None:
         self._open_store = open_store
@@ -60,25 +61,31 @@ class StoreWatch:
 
     def _try_store(self) -> list[Alert]:
         now = self._clock.now()
+        what, advice = "cannot reach the store", "check the database and the network"
         try:
-            self._read_channels()
+            with closing(self._open_store()) as store:
+                channels = self._read_channels(store)
+                what, advice = "cannot write to the store", "check the database's disk, and that it is not read-only"
+                # A channel stays due while no process can write. Holding it for no time tests that, and leaves it due.
+                if due := next((channel for channel in channels if channel.is_due), None):
+                    store.claim_alert_channel(due.name, Ids(self._clock).session(), 0)
         except StoreError as error:
             since_at = self._failing_since = min(now, self._failing_since or now)
             if now - since_at >= self._settings.alert_after_us:
-                what = f"relet web cannot reach the store: {safe_text(error)}"
-                advice = "check the database and the network, and see: relet doctor"
-                return [Alert(KEY, "critical", what, advice, "", since_at, noticed_at=now)]
+                what = f"relet web {what}: {safe_text(error)}"
+                return [Alert(KEY, "critical", what, f"{advice}, and see: relet doctor", "", since_at, noticed_at=now)]
         else:
             self._failing_since = None
         return []
 
-    def _read_channels(self) -> None:
+    def _read_channels(self, store: Store) -> list[AlertChannelRow]:
         senders: dict[str, AlertSender] = {}
-        with closing(self._open_store()) as store:
-            for channel in store.alert_channels():
-                if can_send(channel.kind) and (destination := store.alert_destination(channel.name)):
-                    source = Source(store.insights.origin(), channel.dashboard)
-                    senders[channel.name] = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
-            self._senders = senders
-            # A cluster node can still read its own copy when it has lost the majority. This call then fails.
-            store.insights.catch_up()
+        channels = store.alert_channels()
+        for channel in channels:
+            if can_send(channel.kind) and (destination := store.alert_destination(channel.name)):
+                source = Source(store.insights.origin(), channel.dashboard)
+                senders[channel.name] = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
+        self._senders = senders
+        # A cluster node can still read its own copy when it has lost the majority. This call then fails.
+        store.insights.catch_up()
+        return channels

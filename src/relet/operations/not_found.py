@@ -48,7 +48,7 @@ class UnregisteredRoutine(NotFound):
     def __init__(self, name: str) -> None:
         super().__init__(
             f"The store has no routine {name!r} yet, although your code declares it. "
-            "Workers register routines when they start, so start or restart one with this code: relet worker"
+            "Workers register routines when they start, so start or restart one with this code."
         )
 
 

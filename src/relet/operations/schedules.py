@@ -11,6 +11,7 @@ from typing import Annotated, Any, Literal, cast
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.errors import DefinitionError, NotFound, Refused
 from relet.formats.ids import as_uuid
@@ -23,6 +24,7 @@ from relet.operations.visitor import Role
 from relet.records.formatting import parse_point_in_time
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
+from relet.records.worker_advice import WorkerAdvice
 from relet.rules.schedules.schedule import Schedule, ScheduleKind, check_references
 from relet.rules.why.schedule import explain_schedule
 from relet.store.metrics.workers import count_standby_workers
@@ -302,7 +304,8 @@ class ScheduleOperations:
         situation = call.store.insights.why_schedule(name)
         if situation is None:
             raise NotFound(f"The routine or schedule {name} was deleted a moment ago.")
-        return WhySchedule(name, row.state, explain_schedule(situation))
+        kind = WorkerAdvice(call.store.insights, call.loaded_tasks).kind_for(row.definition.task)
+        return WhySchedule(name, row.state, explain_schedule(replace(situation, worker_kind=kind)))
 
     def _history(self, call: Invocation, params: History) -> FiringPage:
         """List the past due times of a routine or schedule, with their outcomes."""

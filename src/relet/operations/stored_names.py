@@ -12,6 +12,9 @@ from relet.rules.monitoring.search import Term, format_search, parse_search
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 
+MAX_UNFINISHED = 200_000
+"""How many jobs of each unfinished state are searched for a task's name."""
+
 
 def stored_names(store: Store) -> dict[str, set[str]]:
     """Return the names of the store's queues and tasks, as {"queue": names, "task": names}."""
@@ -37,6 +40,8 @@ def _full_name(call: Invocation, name: str) -> str:
     if "." in name or name in call.loaded_tasks:
         return name
     known = stored_names(call.store)["task"] | {*call.loaded_tasks}
+    if name not in known:  # A new task has no statistics yet, and its jobs may be delayed behind many newer ones.
+        known |= call.store.insights.unfinished_tasks(MAX_UNFINISHED)
     full_names = sorted(task for task in known if task.endswith(f".{name}"))
     if not full_names or name in known or _has_jobs(call.store, name):
         return name

@@ -16,7 +16,7 @@ from relet.job.steps import StepRow, StepState, awaited_breaker
 from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
-from relet.records.remote import RemoteTasks
+from relet.records.worker_advice import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
 from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.breaker_waits import closed_breakers
@@ -34,7 +34,8 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)
     if task is not None and not task._spec.is_adapted and situation.max_attempts is None:
         situation = replace(situation, max_attempts=task._spec.retry.max, outage_attempts=task._spec.retry.outage)
-    situation = replace(situation, remote=row.task in RemoteTasks(call.store.insights, call.loaded_tasks))
+    advice = WorkerAdvice(call.store.insights, call.loaded_tasks)
+    situation = replace(situation, worker_kind=advice.kind_for(row.task, row))
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))
 
 

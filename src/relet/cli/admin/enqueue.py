@@ -222,11 +222,12 @@ def _print_job(host: CommandHost, job: Job[Any], out: Output) -> None:
 
 def _warn_if_no_worker(host: CommandHost, job: Job[Any], out: Output) -> None:
     """Warn if no worker serves the job's queue, because the wait would then never end."""
-    from relet.records.remote import RemoteTasks
+    from relet.records.worker_advice import WorkerAdvice
     from relet.records.workers import WorkerInfo
 
     info = job.info()
     if not any(WorkerInfo.of(session).serves(info.queue) for session in host.store.insights.sessions()):
-        remote = info.task in RemoteTasks(host.store.insights, host.app.tasks if host.app else None)
-        start = f"a remote worker for {info.task}" if remote else f"relet worker -q {info.queue}"
+        start = WorkerAdvice(host.store.insights, host.app.tasks if host.app else None).worker_for(
+            info.queue, info.task
+        )
         out.info(f"no worker is running for queue {info.queue}; start one: {start}")

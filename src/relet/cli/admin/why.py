@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from shlex import quote
 from typing import Any
 
+from msgspec.structs import replace
+
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, closest_match
@@ -22,6 +24,7 @@ from relet.operations.why import why
 from relet.records.jobs import WhyJob
 from relet.records.output import to_output
 from relet.records.schedules import WhySchedule
+from relet.records.worker_advice import WorkerAdvice
 from relet.rules.why.schedule import explain_schedule
 from relet.store.port.store import Store
 
@@ -58,6 +61,7 @@ def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
     facts = store.insights.why_schedule(name)
     if row is None or facts is None:
         return None
+    facts = replace(facts, worker_kind=WorkerAdvice(store.insights).kind_for(facts.schedule.task))
     explanation = to_output(WhySchedule(name, row.state, explain_schedule(facts)))
     return {facts.schedule.kind.value: name, "state": explanation["state"], "why": explanation["why"]}
 

@@ -19,6 +19,7 @@ from relet.operations import workers
 from relet.operations.operation import Operation
 from relet.operations.workers import Asked
 from relet.records.formatting import ago, plural, size
+from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import LeaseInfo, WorkerInfo
 
 _WORKER_HELP = "name of a worker, or the beginning of its session id"
@@ -49,7 +50,8 @@ def configure(parser: Parser) -> None:
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     rows = host.perform(workers.ls, ended_within=args.ended or 0).workers
-    out.records("workers", rows, columns(now), "no worker is running; start one: relet worker")
+    empty = "" if rows else f"no worker is running; start one: {WorkerAdvice(host.store.insights).worker_for()}"
+    out.records("workers", rows, columns(now), empty)
 
 
 def columns(now: int) -> list[Column]:

@@ -43,7 +43,7 @@ def find_pitfalls(bridge: Bridge) -> Findings:
         yield warning(
             CELERY_ADVICE_CHECK,
             "priorities apply only within a queue, and a worker takes turns among its queues in any queue_order_strategy",
-            "give an urgent queue workers of its own, or a weight: relet worker -Q urgent=9,bulk=1",
+            "give an urgent queue workers of its own, or a weight: RELET_QUEUES=urgent=9,bulk=1",
         )
     if _django_ignores_psycopg2():
         yield (warning if "psycopg2" in sys.modules else note)(

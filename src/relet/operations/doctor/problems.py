@@ -69,7 +69,7 @@ def _passing_findings(snapshot: Snapshot) -> Findings:
             "workers", f"{plural(len(workers), 'worker')} with {plural(sum(one.slots for one in workers), 'slot')}"
         )
     else:
-        yield note("workers", "no worker is running", "relet worker")
+        yield note("workers", "no worker is running", snapshot.advice.remedy())
     for seat, holder in sorted({(worker.seat, worker.seat_holder) for worker in snapshot.workers if worker.seat}):
         spares = [worker.name for worker in snapshot.workers if worker.seat == seat and worker.state == "standby"]
         yield ok("seats", f"{holder} has the seat {seat}; {', '.join(spares)} would take over")

@@ -126,8 +126,11 @@ def describe_problem(problem: Problem) -> ProblemInfo:
     )
 
 
-def _urgency(problem: Problem) -> tuple[int, int, int, str]:
-    return RANKS[problem.severity], _POSITIONS[problem.kind], problem.since_at, problem.subject
+def _urgency(problem: Problem) -> tuple[int, bool, int, int, int, str]:
+    """Put the largest current harm first. Failures that have ended come after everything else of their severity."""
+    is_over = problem.recent_failures == 0
+    size = problem.recent_failures or 0
+    return RANKS[problem.severity], is_over, _POSITIONS[problem.kind], -size, problem.since_at, problem.subject
 
 
 def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:

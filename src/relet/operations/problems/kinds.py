@@ -97,6 +97,8 @@ class Problem(msgspec.Struct, frozen=True):
     """Whether `relet doctor` shows this problem as a note while it is a warning, so that `--strict` passes."""
     count: int = 0
     """The number of failed jobs, if the alert should be sent again when that has grown tenfold."""
+    recent_failures: int | None = None
+    """The number of jobs that have failed in the last hour, if the problem is about failed jobs."""
     alerted_with: str = ""
     """The key of another listed problem whose alert covers this one too, such as the failure that opened a breaker."""
     alert_severity: Severity | None = None

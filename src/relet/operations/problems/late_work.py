@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from math import ceil
-from shlex import quote
 
 from relet.formats.duration import format_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
@@ -12,7 +11,9 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.queues import QueueInfo
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.limits.limits import parse_rates
-from relet.runtime.clock import DAY, HOUR, MINUTE
+from relet.rules.monitoring.run_stats import DurationHistogram
+from relet.rules.monitoring.severity import Severity
+from relet.runtime.clock import DAY, HOUR, MINUTE, MS
 from relet.store.port.problems import LateTask, Throughput
 
 LATE_US = HOUR
@@ -24,12 +25,21 @@ which tells them from the urgent jobs that have only passed through the queue.
 """
 SHRINKING_RATIO = 1.05
 """How many jobs must leave for each that arrives, so that a steady backlog does not count as shrinking by chance."""
+GROWING_RATIO = 1.2
+"""How many jobs must arrive for each that leaves, so that a steady backlog does not count as growing by chance."""
+CRITICAL_US = 2 * HOUR
+"""How long jobs must have waited before a growing backlog is critical."""
+SLOWDOWN_FACTOR = 2
+BASELINE_US = 7 * DAY
+MIN_BASELINE_RUNS = 10
 FULL_USE = 0.8
 """The average use from which a limit counts as used in full. Time between two jobs keeps that below 1."""
 
 
 def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
     """Warn of jobs that have waited for an hour, if their backlog does not shrink or no job of their task starts.
+
+    This is critical once the backlog has kept growing for hours.
 
     `ready_at` is when the queue's oldest job became ready. The `unrunnable` tasks have a problem of their own.
     """
@@ -53,7 +63,7 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     ]
     if not late:
         return
-    advice = f"start more workers: relet worker -q {quote(name)}"
+    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
     if first := _first_starved(snapshot, name, late):
         because = f"none of them has started in the last {format_us(LATE_US)}"
         advice = f"give the task a higher priority or its own queue, or {advice}"
@@ -62,9 +72,36 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
         because = f"the backlog is not shrinking ({snapshot.jobs_wait(queue.ready)})"
     else:
         return
+    severity: Severity = "warning"
+    if _keeps_growing(snapshot, name, late, throughput, since_at, began_at):
+        severity = "critical"
+        because = f"the backlog keeps growing ({snapshot.jobs_wait(queue.ready)})"
     what = f"jobs of {first.task} have waited in queue {name} for {format_us(now - first.ready_at)}, and {because}"
+    if slowdown := _slowdown(snapshot, name, began_at):
+        what += f"; {slowdown}"
+        advice = f"find out what has slowed it, such as a database that more workers would overload; or else {advice}"
     page = page_of("queues", name)
-    yield Problem(Kind.BACKLOG, name, "warning", what, advice, first.ready_at, page, queue=name, advisory=True)
+    yield Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
+
+
+def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:
+    """Describe how much longer the queue's busiest task runs than before the backlog began, or return ""."""
+
+    def runs_since(at: int) -> dict[str, DurationHistogram]:
+        return {row.task: row.figure.run for row in snapshot.store.insights.run_stats_totals(at, queue)}
+
+    recent = runs_since(snapshot.now - LATE_US)
+    if not recent:
+        return ""
+    task = max(recent, key=lambda name: recent[name].total_us)
+    with_earlier, since_then = (runs_since(at).get(task) for at in (began_at - BASELINE_US, began_at))
+    if with_earlier is None or since_then is None or with_earlier.count - since_then.count < MIN_BASELINE_RUNS:
+        return ""
+    earlier_us = (with_earlier.total_us - since_then.total_us) // (with_earlier.count - since_then.count)
+    mean_us = recent[task].mean_us or 0
+    if mean_us < SLOWDOWN_FACTOR * max(earlier_us, MS):
+        return ""
+    return f"a run of {task} now takes {format_us(mean_us)}, against {format_us(earlier_us)} before"
 
 
 def _uses_its_limit(snapshot: Snapshot, queue: QueueInfo, throughput: Throughput, span_us: int) -> bool:
@@ -90,19 +127,54 @@ def _first_starved(snapshot: Snapshot, queue: str, late: Sequence[LateTask]) -> 
 
 def _has_grown(snapshot: Snapshot, queue: str, late: Sequence[LateTask], began_at: int) -> bool:
     """Return whether a backlog has grown over its whole life, or the last day, as it can while it shrinks between batches."""
-    since_at = ceil(max(snapshot.now - DAY, began_at + FILL_US + MINUTE) / HOUR) * HOUR
-    if since_at >= snapshot.now - LATE_US:
+    if (since_at := _whole_hours_since(snapshot, began_at)) is None:
         return False
     return not _is_shrinking(snapshot, queue, late, snapshot.store.insights.throughput(queue, since_at, HOUR), since_at)
+
+
+def _keeps_growing(
+    snapshot: Snapshot, queue: str, late: Sequence[LateTask], last_hour: Throughput, since_at: int, began_at: int
+) -> bool:
+    """Return whether jobs have waited for hours, and the backlog has clearly grown both in the last hour and before.
+
+    One more batch on top of a backlog that was shrinking is therefore not enough.
+    """
+    first_at = _whole_hours_since(snapshot, began_at)
+    if first_at is None or snapshot.now - max(began_at, late[0].ready_at) < CRITICAL_US:
+        return False
+    insights = snapshot.store.insights
+    ranks = {one.rank for one in late}
+    left_lately = _left_since(snapshot, queue, last_hour, since_at)
+    left_before = _left_since(snapshot, queue, insights.throughput(queue, first_at, HOUR), first_at) - left_lately
+    lately, in_all = (_arrivals_since(snapshot, queue, ranks, at) for at in (since_at, first_at))
+    return lately > GROWING_RATIO * left_lately and in_all - lately > GROWING_RATIO * max(0, left_before)
+
+
+def _arrivals_since(snapshot: Snapshot, queue: str, ranks: Collection[int], since_at: int) -> float:
+    """Estimate the arrivals. The cap rises only as far as needed, because a higher one takes a thinner sample."""
+    cap = 1_000
+    while (arrivals := snapshot.store.insights.estimate_arrivals(queue, ranks, since_at, cap)) >= cap:
+        cap *= 10
+    return arrivals
+
+
+def _whole_hours_since(snapshot: Snapshot, began_at: int) -> int | None:
+    """Return the first whole hour after a backlog had filled, at most a day ago, or None if that is in the last hour."""
+    since_at = ceil(max(snapshot.now - DAY, began_at + FILL_US + MINUTE) / HOUR) * HOUR
+    return since_at if since_at < snapshot.now - LATE_US else None
 
 
 def _is_shrinking(
     snapshot: Snapshot, queue: str, late: Sequence[LateTask], throughput: Throughput, since_at: int
 ) -> bool:
     """Return whether more jobs have left the late priorities of a queue since a time than have joined them."""
-    running = [run for run in snapshot.runs if run.queue == queue and run.task not in snapshot.endless_tasks]
-    left = throughput.ended - throughput.prompt + sum(run.ready_at < since_at for run in running)
+    left = _left_since(snapshot, queue, throughput, since_at)
     if left <= 0:
         return False
     enough = ceil(left / SHRINKING_RATIO)
     return snapshot.store.insights.estimate_arrivals(queue, {one.rank for one in late}, since_at, enough) < enough
+
+
+def _left_since(snapshot: Snapshot, queue: str, throughput: Throughput, since_at: int) -> int:
+    running = [run for run in snapshot.runs if run.queue == queue and run.task not in snapshot.endless_tasks]
+    return max(0, throughput.ended - throughput.prompt + sum(run.ready_at < since_at for run in running))

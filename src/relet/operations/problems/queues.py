@@ -133,7 +133,7 @@ def _unserved(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> Problem:
     name = queue.name
     what = f"no worker is running for queue {name} ({snapshot.jobs_wait(queue.ready)})"
     causes = (Kind.NO_WORKER, Kind.WEBHOOKS_UNSENT) if name == webhook.QUEUE else (Kind.NO_WORKER,)
-    advice = snapshot.remote.remedy(name)
+    advice = snapshot.advice.remedy(name)
     since_at = max(ready_at, snapshot.last_run_at(name))
     # A worker that is being replaced takes no new jobs, but may still be finishing a long one.
     is_finishing = queue.running > 0 and any(run.queue == name and snapshot.is_working(run) for run in snapshot.runs)
@@ -164,7 +164,7 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, tasks: Collect
         *(Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(name)),
     )
     what = f"{waiting}, the oldest for {format_us(snapshot.now - ready_at)}"
-    advice = f"start more workers: relet worker -q {quote(name)}"
+    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
     if queue.limit:
         advice = f"check its limit of {queue.limit}: relet queues limit {quote(name)}"
     backlog = Problem(Kind.BACKLOG, name, "info", what, advice, ready_at, page_of("queues", name), causes, queue=name)
@@ -296,7 +296,7 @@ def closed_queues(snapshot: Snapshot) -> Problems:
         if queue.closed_at and _is_automatic(queue.closed_by):
             name = queue.name
             what = f"queue {name} was closed by {queue.closed_by} and refuses new jobs: {queue.close_reason}"
-            advice = f"relet worker -q {quote(name)}" if queue.closed_by == "max_backlog" else _BUDGETS
+            advice = snapshot.advice.remedy(name) if queue.closed_by == "max_backlog" else _BUDGETS
             closed_at = to_epoch_us(queue.closed_at)
             causes = (Kind.QUEUE_UNSERVED.key(name), Kind.QUEUE_PAUSED.key(name))
             yield Problem(Kind.QUEUE_CLOSED, name, "warning", what, advice, closed_at, page_of("queues", name), causes)

@@ -20,19 +20,27 @@ LONG_RUN_US = HOUR
 OVERDUE_FACTOR = 10
 """A run without a timeout is overdue when it has been silent for this many times the usual duration of its task."""
 USUAL_QUANTILE = 0.95
+USUAL_MARGIN = 1.5
+"""A run that nothing waits for may take this many times the usual duration without a warning."""
 MIN_USUAL_RUNS = 3
 """How many jobs of a task must have succeeded before its usual duration is known."""
 
 
 def long_runs(snapshot: Snapshot) -> Problems:
-    """Report jobs that have run for over an hour and seem to hang, unless their task is meant to loop forever."""
+    """Report jobs that have run for over an hour and seem to hang, unless their task usually runs that long, or forever."""
     claim_times: dict[str, list[int]] = {}
     for run in hung_runs(snapshot):
-        if snapshot.now - run.progress_at > LONG_RUN_US and run.task not in snapshot.endless_tasks:
+        silent_us = snapshot.now - run.progress_at
+        if silent_us <= LONG_RUN_US or run.task in snapshot.endless_tasks:
+            continue
+        if run.timeout_us or silent_us > USUAL_MARGIN * (_usual_us(snapshot, run) or 0):
             claim_times.setdefault(run.task, []).append(run.claimed_at)
     for task, times in claim_times.items():
         what = f"task {task} has {plural(len(times), 'job')} running for more than {format_us(LONG_RUN_US)}"
-        advice = f"give the task a timeout, and see: relet jobs ls --stuck {format_us(LONG_RUN_US)}"
+        advice = (
+            f"see: relet jobs ls --stuck {format_us(LONG_RUN_US)}; requeue those that hang with relet jobs release, "
+            "and then give the task a timeout"
+        )
         yield Problem(Kind.LONG_RUN, task, "warning", what, advice, min(times), "/workers")
 
 
@@ -52,9 +60,13 @@ def is_overdue(snapshot: Snapshot, run: RunningJob) -> bool:
     silent_us = snapshot.now - run.progress_at
     if run.timeout_us or silent_us >= LONG_RUN_US:
         return True
-    totals = snapshot.run_totals.get((run.queue, run.task), RunCounters())
-    usual_us = totals.run.quantile(USUAL_QUANTILE) if totals.of(RunResult.SUCCEEDED) >= MIN_USUAL_RUNS else None
+    usual_us = _usual_us(snapshot, run)
     return usual_us is not None and silent_us >= OVERDUE_FACTOR * usual_us
+
+
+def _usual_us(snapshot: Snapshot, run: RunningJob) -> int | None:
+    totals = snapshot.run_totals.get((run.queue, run.task), RunCounters())
+    return totals.run.quantile(USUAL_QUANTILE) if totals.of(RunResult.SUCCEEDED) >= MIN_USUAL_RUNS else None
 
 
 def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[RunningJob]) -> Problems:
@@ -65,7 +77,10 @@ def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[Running
     first = min(holders, key=lambda run: run.claimed_at)
     silent = format_us(snapshot.now - max(run.progress_at for run in holders))
     what = f"jobs cannot start behind {plural(len(holders), 'running job')} of {tasks_of(holders)}, without progress for {silent}"
-    advice = f"give the task a timeout or let it report progress, and see: relet why {id_text(first.id)}"
+    advice = (
+        f"if the oldest hangs, requeue it: relet jobs release {id_text(first.id)}; "
+        "then give the task a timeout, or let it report progress"
+    )
     causes = (Kind.WORKER_HUNG.key(first.worker),)
     is_critical = any(run.progress_at > run.claimed_at or is_overdue(snapshot, run) for run in holders)
     severity = "critical" if is_critical else "warning"

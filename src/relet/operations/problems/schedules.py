@@ -81,7 +81,7 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
         yield _problem(kind, "warning", row, what, "install that version on all hosts", row.changed_at)
     elif snapshot.claiming and not capable_workers(schedule, snapshot.claiming):
         what = f"cannot run: {explain_no_capable_worker(schedule, snapshot.claiming)}"
-        advice = f"relet worker -q {quote(schedule.queue)}; or {_command(row, 'disable')}"
+        advice = f"{snapshot.advice.remedy(schedule.queue, schedule.task)}; or {_command(row, 'disable')}"
         causes = (
             Kind.QUEUE_UNSERVED.key(schedule.queue),
             Kind.NO_CAPABLE_WORKER.key(f"{schedule.queue}/{schedule.task}"),

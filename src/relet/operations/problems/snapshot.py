@@ -13,7 +13,7 @@ from relet.operations.problems.failure_groups import FailureGroups
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
-from relet.records.remote import RemoteTasks
+from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.losses import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
@@ -51,7 +51,7 @@ class Snapshot(msgspec.Struct, dict=True):
     """What each of the `ended_workers` could run, with the time at which it was last seen."""
     open_breakers: list[BreakerRow]
     facts: ProblemFacts
-    remote: RemoteTasks
+    advice: WorkerAdvice
     url: str
     """The store's URL with its credentials, used to check the database servers. If empty, they are not checked."""
     alert_after_us: int
@@ -159,7 +159,7 @@ def read_snapshot(
         ],
         open_breakers=[row for row in insights.breakers() if row.status.opened_at is not None],
         facts=insights.problem_facts(cap, schedules),
-        remote=RemoteTasks(insights, declared),
+        advice=WorkerAdvice(insights, declared),
         url=url,
         alert_after_us=alert_after_us,
         project=project,

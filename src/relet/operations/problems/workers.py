@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from shlex import quote
@@ -9,14 +10,19 @@ from shlex import quote
 from msgspec.structs import replace
 
 from relet.formats.duration import format_us
+from relet.job.state import State
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.health import STALE_TURNS
+from relet.rules.monitoring.losses import CRITICAL_JOBS
+from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.uptime import CLEAN_EXITS
 from relet.rules.webhooks import webhook
+from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 from relet.runtime.clock import SECOND
+from relet.store.port.rows import JobFilter
 
 MAX_REMEDIES = 5
 """The maximum number of queues for which a problem report suggests a command to start a worker."""
@@ -41,9 +47,14 @@ def no_worker(snapshot: Snapshot) -> Problems:
     has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
     if snapshot.claiming or (seen_at is None and not has_work):
         return
-    remedies = [snapshot.remote.remedy(queue.name) for queue in waiting[:MAX_REMEDIES]]
-    needs_remote_worker = any(not remedy.startswith("relet worker") for remedy in remedies)
-    remedy = "; ".join(remedies) if len(waiting) == 1 or needs_remote_worker else "relet worker"
+    remedies = [snapshot.advice.remedy(queue.name) for queue in waiting[:MAX_REMEDIES]]
+    one_worker_will_do = len(waiting) > 1 and all(
+        remedy == worker_to_start(WorkerKind.RELET, queue.name)
+        for remedy, queue in zip(remedies, waiting, strict=False)
+    )
+    remedy = (
+        worker_to_start(WorkerKind.RELET) if one_worker_will_do else "; ".join(remedies) or snapshot.advice.remedy()
+    )
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
     since_at = min(seen_at or ready_at or snapshot.facts.store_created_at, snapshot.now)
     yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers", quiet=True)
@@ -105,7 +116,7 @@ def _died(workers: Sequence[WorkerInfo]) -> Problem:
         what = f"worker {last.name} died: {last.end_cause}"
     else:
         what = f"{len(workers)} workers on {last.host} died, the last one because {last.end_cause}"
-    advice = f"no job was lost; look for the cause in the logs on {last.host}"
+    advice = f"look for the cause in the logs on {last.host}"
     since_at = min(map(_lost_at, workers))
     quiet = sum(to_epoch_us(worker.started_at) > since_at for worker in workers) < CRASH_LOOP_DEATHS
     return Problem(
@@ -136,26 +147,40 @@ def hung_workers(snapshot: Snapshot) -> Problems:
 
 
 def failing_workers(snapshot: Snapshot) -> Problems:
-    """List the workers that `relet health` finds to have too many failed runs, under their failing queue if it is clear."""
+    """Report the workers that `relet health` finds to have too many failed runs.
+
+    A worker raises an alert if the tasks that fail succeed on other workers. Otherwise it is only listed, under its
+    failing queue if that is clear.
+    """
     queues = [name.removeprefix("queue:") for name in snapshot.facts.failing if name.startswith("queue:")]
     for worker in snapshot.claiming:
         health = snapshot.facts.failing.get(f"worker:{worker.name}")
-        if health and health.since_at is not None:
-            what = f"worker {worker.name} is not healthy: {health.standing.because}"
+        if not health or health.since_at is None:
+            continue
+        name = worker.name
+        what = f"worker {name} is not healthy: {health.standing.because}"
+        page = page_of("workers", name)
+        problem = Problem(Kind.WORKER_FAILING, name, "info", what, "relet health", health.since_at, page, quiet=True)
+        if tasks := _tasks_succeeding_only_elsewhere(snapshot, worker, health.since_at):
+            what += f", while other workers succeed with {', '.join(tasks)}"
+            advice = f"relet workers drain {quote(name)}; then compare its code and settings with the others'"
+            quiet = snapshot.is_recent(health.since_at)
+            yield replace(problem, severity="warning", what=what, next=advice, quiet=quiet, advisory=True)
+        else:
             causes = tuple(Kind.QUEUE_FAILING.key(queue) for queue in queues if worker.serves(queue))
-            causes = causes if len(causes) == 1 else ()
-            page = page_of("workers", worker.name)
-            yield Problem(
-                Kind.WORKER_FAILING,
-                worker.name,
-                "info",
-                what,
-                "relet health",
-                health.since_at,
-                page,
-                causes,
-                quiet=True,
-            )
+            yield replace(problem, causes=causes if len(causes) == 1 else ())
+
+
+def _tasks_succeeding_only_elsewhere(snapshot: Snapshot, worker: LiveWorker, since_at: int) -> list[str]:
+    """Return the tasks that have failed since a time, and since then have succeeded only on healthy workers."""
+    healthy = {other.name for other in snapshot.claiming if f"worker:{other.name}" not in snapshot.facts.failing}
+    newest = snapshot.store.insights.jobs(JobFilter(state=State.SUCCEEDED)) if healthy else []
+    successes = [job for job in newest if (job.ended_at or 0) >= since_at and worker.can_run(job.task, job.queue, ())]
+    failed = {job.task for job in (*snapshot.facts.dead, *snapshot.facts.retrying) if job.failed_at >= since_at}
+    failed |= {job.task for job in successes if job.attempt}
+    elsewhere = Counter(job.task for job in successes if job.worker in healthy)
+    here = {job.task for job in successes if job.worker == worker.name}
+    return sorted(task for task in failed - here if elsewhere[task] >= CRITICAL_JOBS)
 
 
 def seats_at_risk(snapshot: Snapshot) -> Problems:
@@ -170,7 +195,7 @@ def seats_at_risk(snapshot: Snapshot) -> Problems:
             advice = "relet workers ls"
         elif not any(worker.state == "standby" for worker in group):
             what = f"{holder} has the seat {seat}, and no worker is on standby"
-            advice = f"relet worker --seat {quote(seat)}"
+            advice = f"start another worker with the setting seat={quote(seat)}"
         else:
             continue
         group += [worker for worker in snapshot.ended_workers if worker.seat == seat]

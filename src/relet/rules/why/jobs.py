@@ -45,6 +45,7 @@ from relet.rules.why.ordered import (
     explain_origin,
 )
 from relet.rules.why.words import ago, format_time, in_parentheses, listed
+from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 
 MAX_LISTED = 5
 """The number of workers or tasks that a sentence lists before it ends with "and 7 more"."""
@@ -110,8 +111,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     order: OrderPosition | None = None
     fire: Fired | None = None
     """The schedule and the due time for which the job was created, or None if no schedule created it."""
-    remote: bool = False
-    """Whether the job's task is known to be run by remote workers over HTTP."""
+    worker_kind: WorkerKind = WorkerKind.RELET
     flow_waits: tuple[str, ...] = ()
     """For a flow, sentences that describe what it is waiting for."""
     outage_attempts: int = 0
@@ -440,7 +440,7 @@ def _remarks(job: JobSituation) -> Iterator[str]:
 
 # ── phrases ──
 def _start_command(job: JobSituation) -> str:
-    return f"a remote worker for {one_line(job.task)}" if job.remote else f"relet worker -q {quote(job.queue)}"
+    return worker_to_start(job.worker_kind, job.queue, job.task)
 
 
 def _on_worker(worker: str | None) -> str:

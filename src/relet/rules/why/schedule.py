@@ -30,6 +30,7 @@ from relet.rules.why.limited import (
     explain_queue_limit,
 )
 from relet.rules.why.words import ago, format_time, in_parentheses, listed
+from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 
 
 class ScheduleDependency(msgspec.Struct, frozen=True):
@@ -55,6 +56,7 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     schedule: Schedule
     now: int
     progress: ScheduleProgress
+    worker_kind: WorkerKind = WorkerKind.RELET
     unreadable: str = ""
     dormant: bool = False
     disabled: Pause | None = None
@@ -169,7 +171,7 @@ def _by_whom_and_since(situation: ScheduleSituation, pause: Pause) -> str:
 
 def _explain_no_workers(situation: ScheduleSituation) -> Iterator[str]:
     if not situation.workers:
-        start = f"relet worker -q {quote(situation.schedule.queue)}"
+        start = worker_to_start(situation.worker_kind, situation.schedule.queue, situation.schedule.task)
         yield f"No worker is running to fire {one_line(situation.schedule.name)} or run its jobs. Start one: {start}"
 
 
@@ -264,7 +266,7 @@ def _explain_blocked_jobs(situation: ScheduleSituation) -> Iterator[str]:
     if situation.workers and not able:
         yield (
             f"{explain_no_capable_worker(situation.schedule, situation.workers)} Start one that does: "
-            f"relet worker -q {quote(queue)}"
+            f"{worker_to_start(situation.worker_kind, queue, situation.schedule.task)}"
         )
 
 

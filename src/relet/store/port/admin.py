@@ -336,6 +336,10 @@ class AdminInsights(Protocol):
         """
         ...
 
+    def unfinished_tasks(self, cap: int) -> set[str]:
+        """Return the tasks of the unfinished jobs, among at most `cap` jobs in each state."""
+        ...
+
     def queue_head(self, queue: str, limit: int) -> list[ReadyJob]:
         """Return the first ready jobs of a queue.
 

@@ -51,5 +51,8 @@ class AdminReading(BulkReading, HoldReading, CauseReading):
     def releases(self, since_at: int) -> list[tuple[str, int]]:
         return self._read_rows("deployment_rows", since_at=since_at)
 
+    def unfinished_tasks(self, cap: int) -> set[str]:
+        return {task for (task,) in self._read_rows("unfinished_tasks", cap=cap)}
+
     def queue_head(self, queue: str, limit: int) -> list[ReadyJob]:
         return [ReadyJob(*row) for row in self._read_rows("queue_head", queue=queue, limit=limit)]

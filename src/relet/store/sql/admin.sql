@@ -239,6 +239,13 @@ insert into relet.deployment (name, at) values (:key, relet.now_us()) on conflic
 -- name: deployment_rows
 select d.name, d.at from relet.deployment d where d.at >= :since_at order by d.at;
 
+-- name: unfinished_tasks
+-- Return the tasks of the unfinished jobs, among at most `:cap` jobs in each state.
+select r.task from (select task from relet.ready limit :cap) r
+union select s.task from (select task from relet.scheduled limit :cap) s
+union select w.task from (select task from relet.waiting limit :cap) w
+union select j.task from relet.running u lookup join relet.job j on j.id = u.job_id;
+
 -- name: queue_head
 -- Return the first ready jobs of a queue (primary key).
 select r.job_id, r.task, r.needs, r.ready_at from relet.ready r where r.queue = :queue order by r.rank, r.seq limit :limit;

@@ -6,6 +6,7 @@ from collections import Counter
 from itertools import groupby
 
 from relet.errors import NotFound
+from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.rules.webhooks import webhook
 from relet.web.pages.leases import lease_statuses, leased_jobs
@@ -40,6 +41,7 @@ def _load_hosts(request: PageRequest) -> PageData:
         "hosts": [
             (host, list(host_workers)) for host, host_workers in groupby(by_host, key=lambda worker: worker.host)
         ],
+        "start": "" if by_host else WorkerAdvice(request.call.store.insights).worker_for(),
         "lapsed": sum(worker.state == "lapsed" for worker in listed),
     }
 
