@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from relet import App
+from relet import App, Flow
 from relet.clock import ManualClock
 from relet.errors import UsageError
 from relet.job.job import NewJob
@@ -191,3 +191,14 @@ def test_count_of_dead_letters_stops_at_its_cap(app: App):
     work_off(app)
     with app._shared_store.use() as store:
         assert [scan.count_dead(store, DeadFilter(), cap) for cap in (10, 100)] == [10, 3 * WINDOW]
+
+
+def test_list_of_flows_finds_a_rare_task_in_an_older_window(app: App):
+    def wait(flow: Flow) -> None:
+        flow.wait_for("approved")
+
+    rare = app.task(name="rare")(wait).enqueue()
+    frequent = app.task(name="frequent")(wait)
+    app.enqueue_many(frequent.call() for _ in range(2 * WINDOW))
+    work_off(app)
+    assert [flow.id for flow in app.flows.list(task="rare")] == [rare.id]
