@@ -81,7 +81,7 @@ def test_every_operation_is_available_in_the_python_api_and_on_the_command_line(
 @pytest.mark.parametrize(
     ("row", "record", "renamed"),
     [
-        (rows.QueueRow, QueueInfo, {"resume_at"}),
+        (rows.QueueRow, QueueInfo, {"resume_at", "max_wait_us", "counts_calls"}),
         (rows.ShareRow, ShareInfo, set[str]()),
         (rows.DeadRow, DeadJob, {"job_id", "epoch", "attempt"}),
     ],

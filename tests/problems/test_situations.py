@@ -23,7 +23,7 @@ from relet.runtime.events import silent
 from relet.store.open import open_store
 from relet.testing import relet_test
 from relet.web.site import make_site
-from tests.problems import incidents, ordinary_week, situations
+from tests.problems import incidents, ordinary_week, situations, stated_waits
 from tests.problems.services import ROUTING_KEY, bodies
 from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
 from tests.store.beds import Bed
@@ -32,7 +32,8 @@ from tests.support.receiver import Receiver, status
 
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
-POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES)
+SITUATIONS |= stated_waits.HARMLESS | stated_waits.HARMFUL
+POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES, "jobs wait past the max_wait")
 
 
 @pytest.fixture
@@ -95,6 +96,13 @@ def test_doctor_shows_an_advisory_warning_as_a_note(shop: BusyShop, name: str):
     findings = list(check_problems(read_doctor_input(shop.store, shop.app.settings, shop.clock)))
     assert shop.problems()[0].severity == "warning"
     assert {finding.level for finding in findings if finding.problem} == {"note"}
+
+
+@sqlite_only
+@pytest.mark.parametrize("name", stated_waits.SOON_HARMFUL)
+def test_max_wait_alerts_sooner_than_alert_after(shop: BusyShop, pager: Receiver, name: str):
+    SITUATIONS[name].play(shop)
+    assert severities(pager) == ["critical"]
 
 
 @pytest.mark.slow

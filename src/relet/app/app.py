@@ -40,7 +40,7 @@ from relet.operations.python import run_operation
 from relet.rules.costs.budget import BudgetOptions, budget_name
 from relet.rules.costs.budget import rule_of as rule_of_budget
 from relet.rules.limits.breaker import Breaker, call_breaker, queue_breaker
-from relet.rules.limits.limits import rule_of, tenant_of, weight_of
+from relet.rules.limits.limits import max_wait_of, rule_of, tenant_of, weight_of
 from relet.rules.monitoring.uptime import OBJECTIVE
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.rules.webhooks.inbound import KnownBy, Style
@@ -171,6 +171,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         rate: str | None = None,
         per_worker: int | None = None,
         counts: Literal["jobs", "calls"] | None = None,
+        max_wait: Duration | None = None,
         shares: Mapping[str, int] | None = None,
         breaker: Breaker | None = None,
     ) -> Queue:
@@ -181,6 +182,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         - `per_worker`: how many of the queue's jobs may run at once in each worker.
         - `counts`: what these three limits count. The default is "jobs". With "calls", the many jobs that a chunk task
           handles in one call count as one.
+        - `max_wait`: how long a ready job may wait, such as "1m". A longer wait raises a critical alert, unless the
+          queue is paused with a reason or an end. The job still runs.
         - `shares`: how the queue is divided among tenants (the customers that the task option `fair_by` names).
           `{"gold": 3}` gives the tenant "gold" three times the usual share.
         - `breaker`: a circuit breaker that stops the queue for a while when its jobs keep failing.
@@ -193,6 +196,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         """
         queue = self.queues[name]
         rule = rule_of(concurrency, rate, per_worker)
+        if max_wait is not None:
+            self._declared_max_waits[queue.name] = max_wait_of(max_wait)
         if counts == "calls":
             self._queues_counting_calls.add(queue.name)
         elif counts == "jobs":

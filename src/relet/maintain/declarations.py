@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from relet.rules.costs.budget import BudgetRule as Budget
 from relet.rules.limits.breaker import Breaker, rules_of
-from relet.rules.limits.limits import ROUTINES, QueueRule
+from relet.rules.limits.limits import ROUTINES, QueueOptions, QueueRule
 from relet.rules.schedules.schedule import Schedule, with_keyed_limits
 from relet.settings import Settings
 from relet.store.port.store import Store
@@ -35,6 +35,10 @@ class DeclaringApp(Protocol):
     @property
     def _declared_queue_limits(self) -> Mapping[str, QueueRule]: ...
     @property
+    def _declared_max_waits(self) -> Mapping[str, int]: ...
+    @property
+    def _queues_counting_calls(self) -> Collection[str]: ...
+    @property
     def _declared_limits(self) -> Mapping[str, QueueRule]: ...
     @property
     def _declared_weights(self) -> Mapping[str, Mapping[str, int]]: ...
@@ -55,6 +59,7 @@ def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames
     max_routines = settings.max_concurrent_routines
     by = settings.worker
     store.declare_queue_limits(_without({**app._declared_queue_limits, **settings.queue_limits}, kept.queues), by)
+    store.declare_queue_options(_without(_queue_options(app), kept.queues))
     store.declare_weights(app._declared_weights, by)
     store.declare_breakers(rules_of(app._declared_breakers), by)
     store.declare_budgets(app._declared_budgets, by)
@@ -62,6 +67,14 @@ def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames
     store.declare_limits(_without({**app._declared_limits, **routine_limit}, kept.limits), by)
     schedules = _without(with_keyed_limits(app._declared_schedules, counted=max_routines > 0), kept.schedules)
     return store.declare_schedules(tuple(schedules.values()), by)
+
+
+def _queue_options(app: DeclaringApp) -> dict[str, QueueOptions]:
+    """Return the options of each declared queue, so that an option that was removed from the code is cleared too."""
+    queues = {*app._declared_queue_limits, *app._declared_max_waits, *app._queues_counting_calls}
+    return {
+        queue: QueueOptions(app._declared_max_waits.get(queue), queue in app._queues_counting_calls) for queue in queues
+    }
 
 
 def _without(declared: Mapping[str, T], names: Collection[str]) -> dict[str, T]:

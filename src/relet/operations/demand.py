@@ -145,8 +145,9 @@ def _startable(row: QueueRow) -> int:
     """
     if row.paused_at is not None or (row.limit and row.limit.next_at is not None):
         return 0
-    concurrency = row.limit.rule.concurrency if row.limit else None
-    return row.ready if concurrency is None else min(row.ready, max(0, concurrency - row.running))
+    if row.limit is None or row.limit.rule.concurrency is None:
+        return row.ready
+    return min(row.ready, max(0, row.limit.rule.concurrency - row.limit.running))
 
 
 def _mean_us(runs: Iterable[RunStatsTotal]) -> int:

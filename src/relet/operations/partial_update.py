@@ -21,7 +21,7 @@ KEPT = Kept.KEPT
 _FIELDS = {"concurrency": "concurrency", "rate": "rates", "per_worker": "per_worker"}
 
 
-def to_request_value(value: int | str | Kept | None) -> int | str | None:
+def to_request_value(value: float | str | Kept | None) -> float | str | None:
     """Convert a Python argument, such as `rate` in `queue.limit(rate=…)`, to its value in an API request.
 
     - To leave a setting unchanged, Python code passes `KEPT`, and the request has None.

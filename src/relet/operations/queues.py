@@ -10,12 +10,12 @@ from relet.formats.names import queue_name
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
-from relet.operations.partial_update import parse_partial_rule
+from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.operations.scan import windows
 from relet.records.formatting import parse_future_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
-from relet.rules.limits.limits import QueueRule, tenant_of, weight_of
+from relet.rules.limits.limits import QueueRule, max_wait_of, tenant_of, weight_of
 from relet.store.port.page import Window
 from relet.store.port.store import Store
 
@@ -92,13 +92,25 @@ class LimitQueue(OneQueue):
     concurrency: int | str | None = None
     rate: str | None = None
     per_worker: int | str | None = None
+    max_wait: str | float | None = None
+    """How long a ready job may wait before that raises a critical alert."""
 
 
 @act("queues.limit", "/queues/{name}/limit")
 def limit(call: Invocation, params: LimitQueue) -> QueueInfo:
-    """Limit how many jobs of a queue run at once, and how fast they start."""
+    """Limit how many jobs of a queue run at once, how fast they start, and how long they may wait."""
     rule, kept = parse_partial_rule(concurrency=params.concurrency, rate=params.rate, per_worker=params.per_worker)
-    return _change_queue(call, params, lambda store, name: store.limit_queue(name, rule, call.by, kept))
+    max_wait_us = None if params.max_wait is None or params.max_wait == NONE else max_wait_of(params.max_wait)
+    has_limits = (params.concurrency, params.rate, params.per_worker) != (None, None, None)
+
+    def change(store: Store, name: str) -> None:
+        # Setting only `max_wait` must leave the other limits under the control of the code.
+        if has_limits or params.max_wait is None:
+            store.limit_queue(name, rule, call.by, kept)
+        if params.max_wait is not None:
+            store.set_max_wait(name, max_wait_us)
+
+    return _change_queue(call, params, change)
 
 
 class UnlimitQueue(OneQueue):
@@ -107,15 +119,21 @@ class UnlimitQueue(OneQueue):
     forget: bool = False
     """Remove the queue's limits only temporarily.
 
-    The next worker that starts restores any limits that its code or settings define.
+    The next worker that starts restores any limits that its code or settings define. `max_wait` returns to the
+    value in the code at once.
     """
 
 
 @act("queues.unlimit", "/queues/{name}/unlimit")
 def unlimit(call: Invocation, params: UnlimitQueue) -> QueueInfo:
-    """Remove all limits of a queue, including those declared in code."""
+    """Remove all limits of a queue, including those declared in code. Its `max_wait` stays."""
+
+    def forget(store: Store, name: str) -> None:
+        store.forget_queue_limit(name)
+        store.forget_max_wait(name)
+
     if params.forget:
-        return _change_queue(call, params, lambda store, name: store.forget_queue_limit(name))
+        return _change_queue(call, params, forget)
     return _change_queue(call, params, lambda store, name: store.limit_queue(name, QueueRule(), call.by))
 
 

@@ -19,7 +19,7 @@ from relet.runtime.clock import MINUTE
 
 _NUMBERS = frozenset(("concurrency", "per_worker", "weight", "priority"))
 _NAMES = {"name", "task", "queue", "worker", "model", "field", "event", "cause", "id", "url"}
-_TRIMMED = _NUMBERS | _NAMES | {"rate", "amount", "due", "until", "delay", "lasts"}
+_TRIMMED = _NUMBERS | _NAMES | {"rate", "max_wait", "amount", "due", "until", "delay", "lasts"}
 """The input fields from which surrounding whitespace is removed. Phone keyboards and pasting often add some."""
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from relet.formats.duration import exact_us
 from relet.formats.moment import from_at_or_none
 from relet.records.output import RedactedText
 from relet.records.record import Record
@@ -54,6 +55,12 @@ class QueueInfo(Record, frozen=True):
     """The queue's limits as readable text, such as "5 at once, 50/min, 2 per worker"."""
     limit_use: str | None = None
     """The current usage of the queue's limits, as readable text."""
+    concurrency_used: int = 0
+    """The number of running jobs or calls that count against the queue's limits."""
+    counts: str = "jobs"
+    """What the queue's limits count: "jobs", or the "calls" of chunk tasks."""
+    max_wait: str | None = None
+    """How long a ready job may wait before that is critical, such as "1m"."""
 
     @classmethod
     def of(cls, row: QueueRow) -> QueueInfo:
@@ -62,6 +69,8 @@ class QueueInfo(Record, frozen=True):
             row,
             paused_until=from_at_or_none(row.resume_at),
             state="paused" if row.paused_at is not None else "closed" if row.closed_at is not None else "open",
+            counts="calls" if row.counts_calls else "jobs",
+            max_wait=exact_us(row.max_wait_us) if row.max_wait_us else None,
             **_limit_fields(row.limit),
         )
 
@@ -96,6 +105,7 @@ def _limit_fields(limit: QueueLimit | None) -> dict[str, Any]:
         "concurrency": limit.rule.concurrency,
         "per_worker": limit.rule.per_worker,
         "rate": format_rates(limit.rule.rates) or None,
+        "concurrency_used": limit.running,
         "rate_used": limit.used,
         "next_start_at": from_at_or_none(limit.next_at),
         "limited_by": limit.changed_by,

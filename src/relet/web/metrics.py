@@ -220,15 +220,18 @@ def _queue_metrics(rows: Iterable[QueueRow], now: int) -> Iterator[Metric]:
     oldest = GaugeMetricFamily(
         "relet_queue_oldest_seconds", "How long the oldest ready job has been ready.", labels=["queue"]
     )
+    max_wait = GaugeMetricFamily("relet_queue_max_wait_seconds", "How long a ready job may wait.", labels=["queue"])
     dead = GaugeMetricFamily("relet_dead_jobs", "Unresolved dead letters, up to 100,000.", labels=["queue"])
     paused = GaugeMetricFamily("relet_queue_paused", "1 if the queue is paused.", labels=["queue"])
     for row in rows:
         for state in ("ready", "running", "scheduled", "waiting"):
             jobs.add_metric([row.name, state], getattr(row, state))
         oldest.add_metric([row.name], 0 if row.oldest_ready_at is None else max(0, now - row.oldest_ready_at) / SECOND)
+        if row.max_wait_us:
+            max_wait.add_metric([row.name], row.max_wait_us / SECOND)
         dead.add_metric([row.name], row.dead)
         paused.add_metric([row.name], int(row.paused_at is not None))
-    yield from (jobs, oldest, dead, paused)
+    yield from (jobs, oldest, max_wait, dead, paused)
 
 
 def _scaling_metric(outlook: DemandSnapshot) -> Metric:

@@ -214,6 +214,7 @@ class _SingleTaskApp:
     def __init__(self, app: App, task: Task[..., Any]) -> None:
         self._app = app
         self._declared_queue_limits: Mapping[str, Rule] = app._declared_queue_limits
+        self._declared_max_waits: Mapping[str, int] = app._declared_max_waits
         self._queues_counting_calls = app._queues_counting_calls
         self._declared_limits: Mapping[str, Rule] = app._declared_limits
         self._declared_weights: Mapping[str, Mapping[str, int]] = app._declared_weights

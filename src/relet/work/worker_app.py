@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Protocol
 
 from relet.app.tasks.hooks import Around
@@ -19,8 +19,6 @@ class WorkerApp(DeclaringApp, RelayApp, Protocol):
     def tasks(self) -> Registry: ...
     @property
     def _hooks(self) -> Around: ...
-    @property
-    def _queues_counting_calls(self) -> Collection[str]: ...
 
     def open_store(self) -> Store:
         """Open a new connection to the store."""

@@ -33,6 +33,7 @@ FIELD_VALUES = {
     "name": "typed",
     "concurrency": "10",
     "per_worker": "2",
+    "max_wait": "5m",
     "rate": "300/min",
     "reason": "a reason",
     "note": "a note",

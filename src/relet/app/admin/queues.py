@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from relet.app.admin.base import Handle, Handles
 from relet.formats.duration import Duration
@@ -48,6 +48,7 @@ class Queue(Handle):
         concurrency: int | Kept | None = KEPT,
         rate: str | Kept | None = KEPT,
         per_worker: int | Kept | None = KEPT,
+        max_wait: Duration | Kept | None = KEPT,
         by: str = "",
     ) -> None:
         """Change the queue's concurrency and rate limits at run time.
@@ -55,6 +56,7 @@ class Queue(Handle):
         - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
         - `rate`: how often jobs may start, such as "50/min" or "10/s". Combine rates as in "500/min;20000/day".
         - `per_worker`: how many of the queue's jobs may run at once in each worker.
+        - `max_wait`: how long a ready job may wait before that raises a critical alert.
 
         Omit a limit to keep it, or pass None to remove it. Running jobs continue. Raises UsageError for an invalid
         value.
@@ -63,6 +65,7 @@ class Queue(Handle):
             "concurrency": to_request_value(concurrency),
             "rate": to_request_value(rate),
             "per_worker": to_request_value(per_worker),
+            "max_wait": to_request_value(max_wait.total_seconds() if isinstance(max_wait, timedelta) else max_wait),
         }
         run_operation(self._app, queues.limit, by, name=self.name, **parts)
 
@@ -72,6 +75,8 @@ class Queue(Handle):
         If your code declares limits with `app.queue(…)`, Relet remembers that you have removed them, so they stay
         removed even after the workers restart. Pass `forget=True` if Relet should not remember the removal. The limits
         in your code then apply again as soon as the next worker starts.
+
+        The queue keeps its `max_wait`, which `forget=True` resets to the value in your code.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 

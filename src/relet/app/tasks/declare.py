@@ -67,8 +67,9 @@ class TaskMixin(Producer):
         self.tasks: dict[str, Task[..., Any]] = {}
         """The app's tasks, by name."""
         self._declared_queue_limits: dict[str, QueueRule] = {}
-        self._queues_counting_calls: set[str] = set()
         """The queue limits that are declared in code, by queue name. See `App.queue`."""
+        self._declared_max_waits: dict[str, int] = {}
+        self._queues_counting_calls: set[str] = set()
         self._declared_limits: dict[str, QueueRule] = {}
         """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
 

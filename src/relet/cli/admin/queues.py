@@ -48,6 +48,7 @@ def configure(parser: Parser) -> None:
     limit.add_argument("--concurrency", metavar="N", help="jobs that run at once, in all workers together")
     limit.add_argument("--rate", metavar="RATE", help='job starts per period: "50/min", "10/s;20000/day"')
     limit.add_argument("--per-worker", metavar="N", help="jobs that run at once in each worker")
+    limit.add_argument("--max-wait", metavar="DURATION", help="how long a ready job may wait before that is critical")
     unlimit = subcommands.add("unlimit", "remove the limits of queues", run_unlimit)
     unlimit.add_argument(
         "--forget",
@@ -96,6 +97,7 @@ def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
         Column("scheduled", lambda queue: format_count(queue.scheduled), right=True),
         Column("dead", lambda queue: format_count(queue.dead), right=True),
         Column("oldest ready", lambda queue: ago(queue.oldest_ready_at, now), right=True),
+        Column("max wait", lambda queue: queue.max_wait or "", right=True, optional=True),
         Column("limit", lambda queue: queue.limit_use or "", flexible=True, optional=True),
         Column("note", lambda queue: _note(queue, now, states), flexible=True, optional=True),
     ]
@@ -186,7 +188,7 @@ def run_limit(host: CommandHost, args: Namespace, out: Output) -> None:
     """
     flags = {"concurrency": args.concurrency, "rate": args.rate, "per_worker": args.per_worker}
     parse_partial_rule(**flags)
-    if any(text is not None for text in flags.values()):
+    if any(text is not None for text in (*flags.values(), args.max_wait)):
         _apply_to_queues("limited", queues.limit, "unlimit", host, args, out)
     else:
         _print_queues(host, out, [queue_name(queue) for queue in args.queues])

@@ -176,6 +176,9 @@ def check_rate_limits(context: DoctorInput) -> Findings:
 
 def _check_queue_rate(context: DoctorInput, row: QueueRow) -> Findings:
     assert row.limit is not None
+    if row.counts_calls:  # The statistics count jobs, so only the present use is known.
+        yield ok("rates", f"queue {row.name} counts calls, and now uses {row.limit.in_use}")
+        return
     rate = min(row.limit.rule.rates, key=lambda rate: rate.units / rate.window_us)
     points = context.insights.run_stats_series(context.now - MONTH, HOUR, row.name)
     busiest = max((point.figure.processed for point in points), default=0)

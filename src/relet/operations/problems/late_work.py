@@ -1,11 +1,12 @@
-"""Detect tasks whose ready jobs have waited for an hour, in a queue in which other jobs still start."""
+"""Detect late jobs: those past their queue's `max_wait`, or else those that have waited an hour while others start."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from math import ceil
+from shlex import quote
 
-from relet.formats.duration import format_us
+from relet.formats.duration import format_us, to_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.queues import QueueInfo
@@ -30,10 +31,40 @@ GROWING_RATIO = 1.2
 CRITICAL_US = 2 * HOUR
 """How long jobs must have waited before a growing backlog is critical."""
 SLOWDOWN_FACTOR = 2
+SLOWDOWN_ADVICE = "find out what has slowed it, such as a database that more workers would overload"
 BASELINE_US = 7 * DAY
 MIN_BASELINE_RUNS = 10
 FULL_USE = 0.8
 """The average use from which a limit counts as used in full. Time between two jobs keeps that below 1."""
+
+
+def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problems:
+    """Report a queue whose oldest job, which became ready at `ready_at`, has waited longer than its `max_wait`.
+
+    After a pause, the workers get that time once more, so that the end of a planned pause pages nobody.
+    """
+    if queue.max_wait is None or (queue.paused_at and (queue.pause_reason or queue.paused_until)):
+        return
+    name = queue.name
+    max_wait_us = to_us(queue.max_wait, name="max_wait")
+    if snapshot.now - ready_at <= max_wait_us:
+        return
+    began_at = max(ready_at, snapshot.store.insights.queue_resumed_at(name))
+    if snapshot.now - began_at <= max_wait_us:
+        return
+    what = (
+        f"the oldest job in queue {name} has waited for {format_us(snapshot.now - ready_at)}, and its max_wait is "
+        f"{queue.max_wait} ({snapshot.jobs_wait(queue.ready)})"
+    )
+    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
+    if queue.limit:
+        advice = f"check its limit, of which it uses {queue.limit_use}: relet queues limit {quote(name)}; or {advice}"
+    if slowdown := _slowdown(snapshot, name, began_at):
+        what += f"; {slowdown}"
+        advice = f"{SLOWDOWN_ADVICE}; or else {advice}"
+    since_at = began_at + max_wait_us
+    page = page_of("queues", name)
+    yield Problem(Kind.BACKLOG, name, "critical", what, advice, since_at, page, tuple(causes), queue=name)
 
 
 def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
@@ -79,7 +110,7 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     what = f"jobs of {first.task} have waited in queue {name} for {format_us(now - first.ready_at)}, and {because}"
     if slowdown := _slowdown(snapshot, name, began_at):
         what += f"; {slowdown}"
-        advice = f"find out what has slowed it, such as a database that more workers would overload; or else {advice}"
+        advice = f"{SLOWDOWN_ADVICE}; or else {advice}"
     page = page_of("queues", name)
     yield Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
 
@@ -105,14 +136,20 @@ def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:
 
 
 def _uses_its_limit(snapshot: Snapshot, queue: QueueInfo, throughput: Throughput, span_us: int) -> bool:
-    """Return whether a rate or a concurrency limit of the queue is used in full, now or on average over `span_us`."""
+    """Return whether a rate or a concurrency limit of the queue is used in full, now or on average over `span_us`.
+
+    The statistics count jobs, so a limit on calls is judged by its present use alone.
+    """
+    ended, run_us = (0, 0) if queue.counts == "calls" else (throughput.ended, throughput.run_us)
     for rate, used in zip(parse_rates(queue.rate), queue.rate_used, strict=True) if queue.rate else ():
-        if max(used, throughput.ended * rate.window_us / span_us) >= FULL_USE * rate.units:
+        if max(used, ended * rate.window_us / span_us) >= FULL_USE * rate.units:
             return True
     workers = sum(worker.serves(queue.name) for worker in snapshot.claiming)
     limits = (queue.concurrency, queue.per_worker and queue.per_worker * workers)
+    full_use = FULL_USE if queue.counts == "calls" else 1
     return any(
-        limit and (queue.running >= limit or throughput.run_us >= FULL_USE * limit * span_us) for limit in limits
+        limit and (queue.concurrency_used >= full_use * limit or run_us >= FULL_USE * limit * span_us)
+        for limit in limits
     )
 
 

@@ -12,7 +12,7 @@ from relet.formats.envelope import NEED
 from relet.formats.ids import id_text
 from relet.job.requirements import VERSION_NEEDS
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
-from relet.operations.problems.late_work import late_work
+from relet.operations.problems.late_work import late_work, past_max_wait
 from relet.operations.problems.runs import held_by_runs, tasks_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import ago, plural, to_epoch_us
@@ -39,33 +39,51 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
     """Report paused queues, and queues whose ready jobs have no suitable worker, do not start or are late."""
     served: list[tuple[int, str, QueueInfo]] = []
     for queue in snapshot.queues:
+        ready_at = queue.oldest_ready_at and to_epoch_us(queue.oldest_ready_at)
         if queue.paused_at:
-            yield _paused(snapshot, queue, to_epoch_us(queue.paused_at))
-        elif queue.oldest_ready_at is None:
+            cause = _paused(snapshot, queue, to_epoch_us(queue.paused_at))
+        elif ready_at is None:
             continue
         elif any(worker.serves(queue.name) for worker in snapshot.workers):
-            served.append((to_epoch_us(queue.oldest_ready_at), queue.name, queue))
+            served.append((ready_at, queue.name, queue))
+            continue
         else:
-            yield _unserved(snapshot, queue, to_epoch_us(queue.oldest_ready_at))
+            cause = _unserved(snapshot, queue, ready_at)
+        yield cause
+        if ready_at is not None:
+            yield from past_max_wait(snapshot, queue, ready_at, [cause.key])
     for position, (ready_at, name, queue) in enumerate(sorted(served)):
         head = snapshot.store.insights.queue_head(name, HEAD_JOBS) if position < MAX_QUEUES_CHECKED else []
-        runnable: list[ReadyJob] = []
-        for jobs in _by_requirements(head):
-            if problem := _unrunnable(snapshot, queue, jobs):
-                yield problem
-            else:
-                runnable += jobs
-                yield from _capable_workers_hang(snapshot, queue, jobs)
-        tasks = {job.task for job in runnable}
-        backlog: list[Problem] = []
-        if runnable or not head:
-            oldest_at = ready_at if len(runnable) == len(head) else min(job.ready_at for job in runnable)
-            backlog += _backlog(snapshot, queue, oldest_at, tasks)
-        if head and all(problem.quiet for problem in backlog):
-            oldest_at = min(ready_at, *(job.ready_at for job in head))
-            unrunnable = {job.task for job in set(head).difference(runnable)}
-            backlog = list(late_work(snapshot, queue, oldest_at, unrunnable)) or backlog
-        yield from backlog
+        yield from _served(snapshot, queue, ready_at, head)
+
+
+def _served(snapshot: Snapshot, queue: QueueInfo, ready_at: int, head: Sequence[ReadyJob]) -> Problems:
+    """Report why the jobs of a queue that has workers wait. `head` holds its first jobs, if they were read."""
+    oldest_at = min([ready_at, *(job.ready_at for job in head)])
+    runnable: list[ReadyJob] = []
+    causes: list[str] = []
+    for jobs in _by_requirements(head):
+        if problem := _unrunnable(snapshot, queue, jobs):
+            yield problem
+            causes += [problem.key] if any(job.ready_at == oldest_at for job in jobs) else []
+        else:
+            runnable += jobs
+            yield from _capable_workers_hang(snapshot, queue, jobs)
+    tasks = {job.task for job in runnable}
+    backlog: list[Problem] = []
+    if runnable or not head:
+        runnable_at = ready_at if len(runnable) == len(head) else min(job.ready_at for job in runnable)
+        backlog += _backlog(snapshot, queue, runnable_at, tasks)
+    if queue.max_wait:
+        # A critical stall has the same key and explains more, so it stays.
+        if not any(one.kind is Kind.BACKLOG and one.severity == "critical" and not one.quiet for one in backlog):
+            causes += _backlog_causes(snapshot, queue.name, _breakers_holding(snapshot, queue.name, tasks))
+            causes += [key for one in backlog if one.kind is Kind.BACKLOG for key in one.causes]
+            backlog += past_max_wait(snapshot, queue, oldest_at, causes)
+    elif head and all(problem.quiet for problem in backlog):
+        unrunnable = {job.task for job in set(head).difference(runnable)}
+        backlog = list(late_work(snapshot, queue, oldest_at, unrunnable)) or backlog
+    yield from backlog
 
 
 def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
@@ -159,10 +177,7 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, tasks: Collect
     name = queue.name
     waiting = f"{snapshot.jobs_wait(queue.ready)} in queue {name}"
     breakers = _breakers_holding(snapshot, name, tasks)
-    causes = (
-        *map(Kind.BREAKER_OPEN.key, breakers),
-        *(Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(name)),
-    )
+    causes = _backlog_causes(snapshot, name, breakers)
     what = f"{waiting}, the oldest for {format_us(snapshot.now - ready_at)}"
     advice = f"start more workers: {snapshot.advice.worker_for(name)}"
     if queue.limit:
@@ -178,6 +193,13 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, tasks: Collect
         yield replace(backlog, quiet=True)
 
 
+def _backlog_causes(snapshot: Snapshot, queue: str, breakers: Iterable[str]) -> tuple[str, ...]:
+    return (
+        *map(Kind.BREAKER_OPEN.key, breakers),
+        *(Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(queue)),
+    )
+
+
 def _breakers_holding(snapshot: Snapshot, queue: str, tasks: Collection[str]) -> list[str]:
     """Return the open breakers that keep all of these tasks from starting in a queue, or none if one task may start."""
     open_names = {row.name for row in snapshot.open_breakers}
@@ -190,7 +212,7 @@ def _explain_stall(snapshot: Snapshot, queue: QueueInfo, stall: Problem) -> Prob
     workers = {worker.name for worker in snapshot.workers if worker.serves(queue.name)}
     holders = [run for run in snapshot.runs if run.worker in workers]
     limits = (queue.concurrency, queue.per_worker and queue.per_worker * len(workers))
-    if any(limit and queue.running >= limit for limit in limits):
+    if any(limit and queue.concurrency_used >= limit for limit in limits):
         holders = [run for run in snapshot.runs if run.queue == queue.name]
     # A continuous routine neither hangs nor will free its slot, so only the other runs decide.
     endless = [run for run in holders if run.task in snapshot.endless_tasks]
@@ -199,9 +221,9 @@ def _explain_stall(snapshot: Snapshot, queue: QueueInfo, stall: Problem) -> Prob
     if any(run.queue == queue.name or not snapshot.is_recent(run.claimed_at) for run in working):
         return
     if working:
-        yield replace(
-            stall, severity="warning", what=f"{stall.what}, because its workers are busy with {tasks_of(working)}"
-        )
+        what = f"{stall.what}, because its workers are busy with {tasks_of(working)}"
+        # If the queue has a `max_wait`, that alone decides whether its jobs have waited too long for their turn.
+        yield replace(stall, severity="info" if queue.max_wait else "warning", what=what, quiet=bool(queue.max_wait))
     elif holders:
         yield from held_by_runs(snapshot, stall, holders)
     elif endless:

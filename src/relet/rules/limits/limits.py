@@ -18,7 +18,7 @@ from typing import NamedTuple
 import msgspec
 
 from relet.errors import UsageError
-from relet.formats.duration import exact_us, to_us, without_separators
+from relet.formats.duration import Duration, exact_us, to_us, without_separators
 from relet.formats.field_errors import invalid_value
 from relet.formats.names import checked_name, unique_key
 from relet.formats.textsafe import shown
@@ -95,6 +95,13 @@ class QueueRule(NamedTuple):
         return ", ".join(parts)
 
 
+class QueueOptions(NamedTuple):
+    """What code declares about a queue beside its limits. Claims do not read these values."""
+
+    max_wait_us: int | None = None
+    counts_calls: bool = False
+
+
 class LimitCapacity(NamedTuple):
     """How many more jobs of a queue may start now.
 
@@ -143,6 +150,13 @@ class QueueLimit(NamedTuple):
         parts += [f"{used} of {rate}" for used, rate in zip(self.used, rule.rates, strict=True)]
         parts += [f"{rule.per_worker} per worker"] if rule.per_worker is not None else []
         return ", ".join(parts)
+
+
+def max_wait_of(given: Duration) -> int:
+    """Return the microseconds for which a queue's jobs may wait. Raises UsageError."""
+    if (max_wait_us := to_us(given, name="max_wait")) < SECOND:
+        raise invalid_value("max_wait", f'{shown(given)} is less than a second. Give a duration such as "1m".')
+    return max_wait_us
 
 
 def rule_of(concurrency: int | None = None, rate: str | None = None, per_worker: int | None = None) -> QueueRule:

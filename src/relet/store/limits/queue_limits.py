@@ -14,6 +14,7 @@ from relet.rules.limits.limits import (
     QUEUE,
     LimitTally,
     QueueLimit,
+    QueueOptions,
     QueueRule,
     decode_rates,
     encode_rates,
@@ -53,6 +54,24 @@ class QueueLimitMethods(StoreMethods):
 
     def declare_queue_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
         return sum(self._declare_limit(rule_name(queue), rules[queue], by) for queue in sorted(rules))
+
+    def declare_queue_options(self, options: Mapping[str, QueueOptions]) -> None:
+        rows = self._read_rows("queue_options_declared") if options else ()
+        stored = {queue: QueueOptions(max_wait_us, bool(counts_calls)) for queue, max_wait_us, counts_calls in rows}
+        for queue, new in options.items():
+            if new != stored.get(queue, QueueOptions()):
+                self._write_one(
+                    "queue_options_declare",
+                    queue=queue,
+                    max_wait_us=new.max_wait_us,
+                    counts_calls=int(new.counts_calls),
+                )
+
+    def set_max_wait(self, queue: str, max_wait_us: int | None) -> None:
+        self._write_one("max_wait_put", queue=queue, max_wait_us=max_wait_us or 0)
+
+    def forget_max_wait(self, queue: str) -> None:
+        self._write_one("max_wait_forget", queue=queue)
 
     @retry_transient
     def _declare_limit(self, name: str, rule: QueueRule, by: str) -> bool:

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from relet.rules.costs import budget as budgets
 from relet.rules.limits import breaker
-from relet.rules.limits.limits import QueueRule
+from relet.rules.limits.limits import QueueOptions, QueueRule
 from relet.store.port.costs import BudgetAlert
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, ProbeClaim
@@ -37,6 +37,18 @@ class LimitPort(Protocol):
 
     def declare_queue_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
         """Store the queue limits declared in code, except where an operator has set one. Returns the number changed."""
+        ...
+
+    def declare_queue_options(self, options: Mapping[str, QueueOptions]) -> None:
+        """Store the options that code declares for these queues. An operator's `max_wait` still takes precedence."""
+        ...
+
+    def set_max_wait(self, queue: str, max_wait_us: int | None) -> None:
+        """Set how long a queue's jobs may wait, or remove that with None. The value in code is ignored from now on."""
+        ...
+
+    def forget_max_wait(self, queue: str) -> None:
+        """Undo `set_max_wait`, so that the value in code applies again."""
         ...
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:

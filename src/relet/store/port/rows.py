@@ -188,6 +188,9 @@ class QueueRow(NamedTuple):
     closed_at: int | None = None
     closed_by: str | None = None
     close_reason: str | None = None
+    max_wait_us: int | None = None
+    counts_calls: int = 0
+    """1 if the queue's limits count the calls of chunk tasks, and 0 if they count jobs."""
     # The fields above are the columns of the SQL statement `queue_settings`.
     ready: int = 0
     running: int = 0

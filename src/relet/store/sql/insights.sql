@@ -325,13 +325,16 @@ left join relet.session w on w.id = u.session_id
 order by u.claimed_at, u.job_id;
 
 -- name: queue_settings
--- Return the queues that are paused or closed (primary key, few rows). A pause whose end has passed no longer counts,
--- even if maintenance has not cleared it yet.
+-- Return the queues that are paused, closed or have another setting (primary key, few rows). A pause whose end has
+-- passed no longer counts, even if maintenance has not cleared it yet.
 select q.name, case when q.resume_at <= relet.now_us() then null else q.paused_at end,
        q.paused_by, q.pause_reason, q.resume_at,
-       case when q.reopen_at <= relet.now_us() then null else q.closed_at end, q.closed_by, q.close_reason
+       case when q.reopen_at <= relet.now_us() then null else q.closed_at end, q.closed_by, q.close_reason,
+       nullif(coalesce(q.max_wait_us, q.declared_max_wait_us), 0), q.counts_calls
 from relet.queue q
-where (:queue = '' or q.name = :queue) and (q.paused_at is not null or q.closed_at is not null)
+where (:queue = '' or q.name = :queue)
+  and (q.paused_at is not null or q.closed_at is not null or coalesce(q.max_wait_us, q.declared_max_wait_us) > 0
+       or q.counts_calls = 1)
 order by q.name;
 
 -- name: queue_lanes

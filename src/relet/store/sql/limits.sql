@@ -55,3 +55,18 @@ from relet.limit_rule r where r.name between 'queue:' and 'queue;' order by r.na
 -- name: limit_running
 -- Count the running jobs that count towards a queue's limit, per session (index running_counted).
 select r.session_id, count(*) from relet.running r where r.queue = :queue and r.counted is not null group by r.session_id;
+
+-- name: queue_options_declared
+select q.name, q.declared_max_wait_us, q.counts_calls from relet.queue q
+where q.declared_max_wait_us is not null or q.counts_calls = 1;
+
+-- name: queue_options_declare
+insert into relet.queue (name, declared_max_wait_us, counts_calls) values (:queue, :max_wait_us, :counts_calls)
+on conflict (name) do update set declared_max_wait_us = excluded.declared_max_wait_us, counts_calls = excluded.counts_calls;
+
+-- name: max_wait_put
+insert into relet.queue (name, max_wait_us) values (:queue, :max_wait_us)
+on conflict (name) do update set max_wait_us = excluded.max_wait_us;
+
+-- name: max_wait_forget
+update relet.queue set max_wait_us = null where name = :queue and max_wait_us is not null;

@@ -85,7 +85,7 @@ If the user ticked none, the action must not run. Without a selection it could o
 
 _DURATION_FIELDS = ("delay", "lasts")
 """The input fields that take a duration from now. In a dashboard form, the user may type a date and time instead."""
-_LIMIT_FIELDS = ("concurrency", "per_worker", "rate")
+_LIMIT_FIELDS = ("concurrency", "per_worker", "rate", "max_wait")
 """The form fields that set the concurrency or rate of a queue or of a named limit.
 
 The user removes a limit by entering "none", or by clearing a field that showed the current value. To detect the second

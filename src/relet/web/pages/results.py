@@ -75,7 +75,8 @@ def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answe
     until = f" until {time}" if time else ""
     match operation.name:
         case "queues.limit" | "queues.unlimit" | "limits.set":
-            return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}"
+            max_wait = f", and jobs may wait {answer['max_wait']}" if answer.get("max_wait") else ""
+            return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}{max_wait}"
         case "queues.resume" if answer["state"] != "open":
             by = answer["paused_by"] if answer["state"] == "paused" else answer["closed_by"]
             return f"Queue {name} is still {answer['state']} by {by}"

@@ -1,0 +1,8 @@
+-- Stores how long a queue's jobs may wait, and what its limits count. Older workers do not read this.
+
+lock table relet.queue in access exclusive mode;
+
+-- An operator's value, which overrides the declared one. It is 0 if the operator has removed it.
+alter table relet.queue add column max_wait_us bigint;
+alter table relet.queue add column declared_max_wait_us bigint;
+alter table relet.queue add column counts_calls integer not null default 0;
