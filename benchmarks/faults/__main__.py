@@ -26,12 +26,14 @@ from benchmarks.peers.redis_server import redis_version
 from benchmarks.peers.report import caption, conditions
 from relet import __version__
 from relet.records.formatting import plural
-from tests.support.pages import ROOT, between_marks
+from tests.support.pages import README, ROOT, between_marks
 from tests.support.postgres import PostgresServer, PostgresUnavailable
 
 PAGE = ROOT / "docs" / "reference" / "celery-faults.md"
 LOGS = ROOT / "build" / "faults"
 PROGRAMS = ("redis-server", "redis-cli")
+README_FAULTS = ("kill", "deploy-kill", "freeze")
+"""The rows that the README repeats. They include one in which Relet is worse."""
 
 
 class Column(NamedTuple):
@@ -45,6 +47,7 @@ class Column(NamedTuple):
 
 
 COLUMNS = tuple(Column(broker, acks_late) for acks_late in (False, True) for broker in ("Redis", "Relet"))
+README_COLUMNS = COLUMNS[:2]
 
 
 def main() -> int:
@@ -72,6 +75,8 @@ def main() -> int:
     if args.write:
         between_marks(PAGE, introduction, "conditions")
         between_marks(PAGE, table, "faults")
+        excerpt = {(name, column): results[name, column] for name in README_FAULTS for column in README_COLUMNS}
+        between_marks(README, format_table(excerpt), "faults")
     return 0
 
 
@@ -114,9 +119,10 @@ def _run_trial(name: str, column: Column, environment: Environment) -> Result:
 
 def format_table(results: Mapping[tuple[str, Column], Result]) -> str:
     """Return a Markdown table with a row for each fault."""
-    lines = [f"| Fault | {' | '.join(map(str, COLUMNS))} |", "|---" * (len(COLUMNS) + 1) + "|"]
+    columns = dict.fromkeys(column for _, column in results)
+    lines = [f"| Fault | {' | '.join(map(str, columns))} |", "|---" * (len(columns) + 1) + "|"]
     for name in dict.fromkeys(name for name, _ in results):
-        cells = (format_cell(FAULTS[name], results[name, column]) for column in COLUMNS)
+        cells = (format_cell(FAULTS[name], results[name, column]) for column in columns)
         lines.append(f"| {FAULTS[name].title} | {' | '.join(cells)} |")
     return "\n".join(lines)
 

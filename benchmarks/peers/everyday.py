@@ -48,7 +48,15 @@ CELERY_VARIANTS = (
     systems.CELERY_WITH_RESULTS,
     systems.ADAPTED_CELERY_WITH_RESULTS,
 )
-HEADLINES = (systems.RELET_ON_SQLITE, systems.RELET, systems.ADAPTED_CELERY, systems.CELERY, systems.DRAMATIQ)
+HEADLINES = (
+    systems.RELET_ON_SQLITE,
+    systems.RELET,
+    systems.PGQUEUER,
+    systems.HOSTED_CELERY,
+    systems.CELERY,
+    systems.DRAMATIQ,
+)
+"""The rows of the README's table. Celery runs on Relet as the README shows it, under its own worker."""
 
 
 def main() -> int:

@@ -1,13 +1,10 @@
-"""Follows the tutorial and the README as a reader would, with real processes and a real kill, and compares the output
-with the page.
-"""
+"""Follows the tutorial as a reader would, with real processes and a real kill, and compares the output with the page."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
-import shlex
 import signal
 import subprocess
 import sys
@@ -137,27 +134,3 @@ def test_output_shown_in_the_tutorial_matches_what_the_commands_really_print(tmp
     with worker(tmp_path, "--worker", "second"):
         until(lambda: succeeded(tmp_path, "send_invoice") == 2, SECONDS)
     assert f"its process {first.pid} is gone" in follow("relet jobs show", job_id)
-
-
-def follow_readme(folder: Path, url: str) -> None:
-    readme = ROOT / "README.md"
-    tasks = next(block.text for block in blocks_of(readme) if block.file == "tasks.py")
-    (folder / "tasks.py").write_text(tasks.replace("sqlite:///jobs.db", url), "utf-8")
-    page = shown(readme)
-    migrate, start_worker, enqueue, _web = (command for command in page if not command.startswith(("pip", "make")))
-
-    relet(folder, *migrate.split()[1:])
-    with worker(folder, *start_worker.removeprefix("relet worker").removesuffix("&").split()):
-        command = [sys.executable, *shlex.split(enqueue)[1:]]
-        done = warm.run(command, cwd=folder, env=_environment(), capture_output=True, text=True, check=False)
-    assert shape(done.stdout) == page[enqueue] == ["Hello, Ada!"], done.stderr
-
-
-@pytest.mark.slow
-def test_readme_works_in_its_order_on_sqlite(tmp_path: Path) -> None:
-    follow_readme(tmp_path, "sqlite:///jobs.db")
-
-
-@pytest.mark.slow
-def test_readme_works_in_its_order_on_an_empty_postgres_database(tmp_path: Path, pg_url: str) -> None:
-    follow_readme(tmp_path, pg_url)

@@ -17,7 +17,7 @@ from relet.cli.parser import Parser, Subcommands
 if TYPE_CHECKING:
     from relet.cli.output import Output
 
-_DESCRIPTION = "Background jobs under a lease: a crash, a hang or a failover loses nothing."
+_DESCRIPTION = "Background jobs and durable workflows that survive a crashed worker."
 _EPILOG = """\
 exit status:
   0 ok   1 the job failed   2 usage   3 not found   4 refused   5 store unreachable   6 unhealthy

@@ -48,8 +48,8 @@ from relet.store.shared import SharedStore
 _LOG = get_logger("relet.atomic")
 
 NO_DATABASE_ADVICE = (
-    'In Django, add "relet.contrib.django.atomic" to INSTALLED_APPS. With SQLAlchemy, create a '
-    "relet.contrib.sqlalchemy.Database, and pass it as atomic=."
+    'In Django, add "relet.contrib.django" and "relet.contrib.django.atomic" to INSTALLED_APPS. With SQLAlchemy, '
+    "create a relet.contrib.sqlalchemy.Database, and pass it as atomic=."
 )
 
 

@@ -1,0 +1,142 @@
+"""Follows the README's examples as a reader would, and compares its tables with the measurements."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+
+from benchmarks.faults.__main__ import PAGE as FAULTS_PAGE
+from benchmarks.faults.__main__ import README_COLUMNS, README_FAULTS
+from benchmarks.faults.faults import FAULTS
+from benchmarks.peers.everyday import HEADLINES
+from tests.contrib.programs import TIMEOUT_S, Folder
+from tests.contrib.test_django_project import Project
+from tests.docs.pages import blocks_of
+from tests.docs.test_tutorial import shape, shown
+from tests.support.pages import FIGURES, README
+from tests.support.waiting import until
+
+FILES = {block.file: block.text for block in blocks_of(README) if block.file}
+COMMANDS = shown(README)
+
+PAYMENT_MODEL = """
+class Payment(models.Model):
+    order_id = models.IntegerField()
+"""
+FLOW_TEST = """
+from flows import app, welcome
+from relet.testing import Harness
+
+with Harness(app) as t:
+    job = welcome.enqueue("Ada")
+    t.play("2d")
+    print(job.state.value)
+    t.play("2d")
+    print(job.result("1s"))
+"""
+CELERY_APP = """
+from pathlib import Path
+
+from celery import Celery
+
+app = Celery("proj", broker="memory://")
+
+
+@app.task
+def ship():
+    Path("shipped").touch()
+"""
+
+
+def arguments(start: str) -> list[str]:
+    """Return the arguments with which Python runs the README's last command that starts like this."""
+    command = [command for command in COMMANDS if command.startswith(start)][-1]
+    program, *words = shlex.split(command.removesuffix("&"))
+    return words if program == "python" else ["-m", program, *words]
+
+
+def rows(page: Path, mark: str) -> dict[str, list[str]]:
+    """Return the cells of the first table after a mark, by the first cell of their row."""
+    table = page.read_text("utf-8").partition(f"<!-- {mark}:begin -->\n")[2]
+    lines = re.split(r"\n(?!\|)", table)[0].splitlines()[2:]
+    return {name: cells for name, *cells in ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_first_job_runs_on_an_empty_database(database: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+    url = request.getfixturevalue("pg_url") if database == "postgres" else "sqlite:///jobs.db"
+    (tmp_path / "tasks.py").write_text(FILES["tasks.py"].replace("sqlite:///jobs.db", url), "utf-8")
+    folder = Folder(tmp_path)
+
+    folder.python(*arguments("relet migrate -A"))
+    with folder.running(*arguments("relet worker")):
+        printed = folder.python(*arguments("python -c"))
+
+    assert [shape(printed)] == [output for command, output in COMMANDS.items() if command.startswith("python -c")]
+
+
+@pytest.mark.slow
+def test_atomic_task_runs_in_a_new_django_project(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    project.python("-m", "django", "startproject", "mysite", ".")
+    project.manage("startapp", "billing")
+    project.add("mysite/settings.py", 'INSTALLED_APPS += ["billing"]')
+    project.add("billing/models.py", PAYMENT_MODEL)
+    project.add("billing/tasks.py", FILES["billing/tasks.py"])
+    advice = project.manage("shell", "-c", "import billing.tasks", status=1)
+    assert 'add "relet.contrib.django" and "relet.contrib.django.atomic" to INSTALLED_APPS' in advice
+
+    project.add("mysite/settings.py", FILES["mysite/settings.py"])
+    project.manage("makemigrations", "billing")
+    project.manage("migrate")
+    project.shell("from billing.tasks import pay; pay.enqueue(7)")
+    project.manage("relet", "worker", "--burst")
+
+    paid = "from billing.models import Payment; print(*Payment.objects.values_list('order_id', flat=True))"
+    assert project.shell(paid) == "7"
+
+
+@pytest.mark.slow
+def test_flow_sleeps_and_then_finishes(tmp_path: Path) -> None:
+    for name in ("tasks.py", "flows.py"):
+        (tmp_path / name).write_text(FILES[name], "utf-8")
+    folder = Folder(tmp_path)
+
+    folder.python("-c", 'from flows import welcome; welcome.enqueue("Ada")')
+    folder.python("-m", "relet", "worker", "-A", "flows", "--burst")
+
+    assert "flows.welcome" in folder.python("-m", "relet", "jobs", "ls", "-A", "flows", "--state", "scheduled")
+    assert folder.python("-c", FLOW_TEST).splitlines()[-2:] == ["scheduled", "Hello, Ada! How were your first days?"]
+
+
+@pytest.mark.slow
+def test_celery_application_runs_with_the_two_variables(tmp_path: Path, pg_url: str) -> None:
+    (tmp_path / "proj.py").write_text(CELERY_APP, "utf-8")
+    variables = dict(word.split("=") for word in arguments("export")[2:])
+    folder = Folder(tmp_path, **variables | {"RELET_URL": pg_url})
+
+    folder.python(*arguments("relet migrate"))
+    folder.python("-c", "from proj import ship; ship.delay()")
+    with folder.running(*arguments("celery"), "--concurrency", "1"):
+        until((tmp_path / "shipped").exists, TIMEOUT_S)
+
+
+def test_table_of_faults_repeats_the_measured_rows() -> None:
+    measured = rows(FAULTS_PAGE, "faults")
+    titles = [FAULTS[name].title for name in README_FAULTS]
+
+    assert rows(README, "faults") == {title: measured[title][: len(README_COLUMNS)] for title in titles}
+
+
+def test_table_of_speed_repeats_the_measured_figures() -> None:
+    measured = rows(FIGURES, "everyday")
+    expected: dict[str, list[str]] = {}
+    for system in HEADLINES:
+        _, _, enqueues, backlog, start, _ = measured[system.title]
+        expected[system.title] = [backlog, enqueues, f"{start.split()[0]} ms"]
+
+    assert rows(README, "headlines") == expected
