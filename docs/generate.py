@@ -16,7 +16,7 @@ sys.path.insert(0, str(REFERENCE.parents[1]))
 
 from docs.generators.command_line import command_line
 from docs.generators.http import http
-from docs.generators.lists import errors, programs, settings, states
+from docs.generators.lists import errors, masked_names, programs, settings, states
 from docs.generators.summaries import methods, options
 
 PAGES: dict[str, Callable[[], str]] = {
@@ -28,6 +28,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "errors.md": errors,
     "options.md": options,
     "methods.md": methods,
+    "masked-names.md": masked_names,
 }
 
 

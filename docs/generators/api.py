@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from functools import cache
 from importlib import import_module
@@ -308,9 +308,10 @@ def _is_hidden(value: object) -> bool:
     return type(value).__module__ in ("relet.app.aliases", "relet.app.migration_hints")
 
 
-def options_table(kind: type[Any], without: Collection[str] = ()) -> str:
-    """Render the fields of a class. A class that extends the options of a task refers to those."""
-    fields = {name: field for name, field in fields_of(kind).items() if name not in without}
+def options_table(kind: type[Any], only: Sequence[str] = ()) -> str:
+    """Render the fields of a class, or `only` some. A class that extends the options of a task refers to those."""
+    fields = fields_of(kind)
+    fields = {name: fields[name] for name in only or fields}
     task_options = fields_of(TaskOptions)
     note = ""
     if fields.keys() > task_options.keys():

@@ -1,4 +1,4 @@
-"""Generate the reference pages for settings, `relet up` programs, job states and errors."""
+"""Generate the reference pages for settings, `relet up` programs, job states, errors and masked names."""
 
 from __future__ import annotations
 
@@ -12,8 +12,10 @@ from msgspec.structs import fields
 import relet.errors
 import relet.job.state
 import relet.supervise.program
-from docs.generators.markdown import cell, field_docs, page, table
+from docs.generators.groups import SETTINGS, grouped
+from docs.generators.markdown import cell, code_names, field_docs, page, table
 from relet.formats.duration import format_us
+from relet.formats.redact import SECRET_LAST_WORDS, SECRET_PHRASES, SECRET_SUFFIXES, SECRET_WORDS
 from relet.job.outcome import BreakerOpen, Cancel, Ended, Reject, RetryLater, Snooze
 from relet.job.settlement import DeadReason
 from relet.job.state import ENDED, State
@@ -24,9 +26,11 @@ from relet.supervise.program import Bounds, Program, Restarts, Scaling
 
 def settings() -> str:
     """Render settings.md, which lists each setting with its default."""
-    rows = [
-        (row.name, row.default, f"{row.description}{_extra_variables(row.name, row.env)}") for row in settings_table()
-    ]
+    rows = {
+        row.name: (row.name, row.default, f"{row.description}{_extra_variables(row.name, row.env)}")
+        for row in settings_table()
+    }
+    groups = grouped(rows, SETTINGS, rest="Other settings")
     return page(
         "Settings",
         """
@@ -51,11 +55,9 @@ def settings() -> str:
         value came from, and what to write instead. A variable that looks like a misspelt setting, such as
         `RELET_LEESE`, is an error too.
 
-        ## All settings
-
         The default of each setting is in parentheses.
         """,
-        _items(rows),
+        *(f"## {title}\n\n{_items([rows[name] for name in names])}" for title, names in groups.items()),
     )
 
 
@@ -63,6 +65,36 @@ def _extra_variables(name: str, variables: tuple[str, ...]) -> str:
     """Return a sentence that lists a setting's environment variables other than the standard `RELET_<NAME>`."""
     others = [f"`{variable}`" for variable in variables if variable != f"RELET_{name.upper()}"]
     return f" You can also set it with the variable {' or '.join(others)}." if others else ""
+
+
+def masked_names() -> str:
+    """Render masked-names.md, which lists the names whose values Relet hides."""
+    phrases = ["_".join(words) for words in SECRET_PHRASES]
+    return page(
+        "Masked names",
+        """
+        Relet [masks secrets](../how-to/logs.md#secrets) wherever it displays a job. It hides the value of an argument,
+        or of a field inside one, if its name looks secret. The task still gets the real value.
+
+        A name is split into words, whatever its case and style, and a plural counts too. So `api_key`, `apiKeys` and
+        `X-API-Key` are all masked.
+        """,
+        table(
+            ("A name is masked if", "Words", "Example"),
+            [
+                ("It contains one of these words", code_names(sorted(SECRET_WORDS)), "`user_password`"),
+                ("It contains one of these pairs", code_names(phrases), "`stripe_api_key`"),
+                ("Its last word is one of these", code_names(sorted(SECRET_LAST_WORDS)), "`card_pin`"),
+                ("One of its words ends like this", code_names(SECRET_SUFFIXES), "`clientsecret`"),
+            ],
+        ),
+        """
+        Booleans and counts of tokens, such as `input_tokens`, stay visible.
+
+        **Other names are not masked**, such as `card_number`, `iban` or `email`. Pass an id by which the task can look
+        such a value up, rename the argument to `secret_card_number`, or use [encryption](../how-to/encryption.md).
+        """,
+    )
 
 
 # ── programs of relet up ────────────────────────────────────────────────────────────────────────────────────────────

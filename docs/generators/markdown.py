@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 _GENERATED_NOTICE = "<!-- Written by docs/generate.py. Do not edit. -->"
@@ -28,6 +28,11 @@ def cell(text: str) -> str:
     pieces = " ".join(text.split()).replace("|", "\\|").split("`")
     pieces[::2] = [piece.replace("<", "\\<") for piece in pieces[::2]]
     return "`".join(pieces)
+
+
+def code_names(names: Iterable[str]) -> str:
+    """List names as code, with commas between them."""
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def anchor(heading: str) -> str:

@@ -16,10 +16,14 @@ import relet
 from docs.generate import PAGES, REFERENCE
 from docs.generators.api import PUBLIC_OBJECTS
 from docs.generators.command_line import SIMILAR_COMMANDS
+from docs.generators.groups import grouped
+from docs.generators.signatures import fields_of
 from docs.generators.subjects import subjects_of
 from relet.app.admin.attributes import AdminMixin
+from relet.app.admin.jobs import JobConditions
 from relet.app.tasks.options import CallOptions, TaskOptions
 from relet.cli.program import build
+from relet.formats.redact import Redactor
 from relet.settings import table
 from relet.store.open import open_store
 
@@ -68,6 +72,28 @@ def test_repository_lists_every_option_and_every_member_of_ctx_and_flow() -> Non
     listed = set(re.findall(r"`(?:ctx\.|flow\.)?(\w+)[`(]", (REFERENCE / "methods.md").read_text("utf-8")))
     members = {name for kind in (relet.Flow, relet.AsyncFlow) for name in dir(kind) if not name.startswith("_")}
     assert {*members, "lease"} <= listed
+
+
+def test_repository_lists_every_admin_api_of_app_and_every_filter() -> None:
+    text = (REFERENCE / "methods.md").read_text("utf-8")
+    assert not [name for name in AdminMixin.__annotations__ if name[0] != "_" and f"- `app.{name}." not in text]
+    assert not [name for name in fields_of(JobConditions) if f"| `{name}` |" not in text]
+
+
+def test_page_of_masked_names_agrees_with_the_redactor() -> None:
+    masked, _, visible = (REFERENCE / "masked-names.md").read_text("utf-8").partition("**Other names")
+    names = re.findall(r"`([\w-]+)`", masked.partition("Booleans")[0])
+    assert len(names) > 30
+    assert not [name for name in names if not Redactor().hides(name)]
+    assert [name for name in re.findall(r"`(\w+)`", visible) if Redactor().hides(name)] == ["secret_card_number"]
+
+
+def test_grouping_lists_each_name_once_and_refuses_one_that_is_gone() -> None:
+    groups = {"Patterns": "keep_*", "Names": "url keep_dead"}
+    expected = {"Patterns": ["keep_audit"], "Names": ["url", "keep_dead"], "Rest": ["poll"]}
+    assert grouped(["poll", "keep_dead", "keep_audit", "url"], groups, rest="Rest") == expected
+    with pytest.raises(ValueError, match="url"):
+        grouped(["keep_dead", "keep_audit"], groups, rest="Rest")
 
 
 def test_every_option_in_the_api_reference_has_a_description() -> None:

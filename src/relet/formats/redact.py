@@ -21,15 +21,15 @@ HIDDEN = "[redacted]"
 _MASK = "***"
 
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W\d_]+")
-_ANYWHERE = frozenset(
+SECRET_WORDS = frozenset(
     ("password", "passwd", "passphrase", "passcode", "pwd", "secret", "token", "apikey", "privatekey", "accesskey")
 ) | {"authorization", "cookie", "credential", "dsn"}
 """Words that mark a variable or field as secret wherever they occur in its name, as in user_password or XSecretId."""
-_AT_THE_END = frozenset(("pass", "pw", "auth", "pin", "otp", "jwt", "cvv", "cvc", "ssn", "bearer"))
+SECRET_LAST_WORDS = frozenset(("pass", "pw", "auth", "pin", "otp", "jwt", "cvv", "cvc", "ssn", "bearer"))
 """Words that mark a variable or field as secret only at the end of its name, as in smtp_pass but not pass_count."""
-_ENDINGS = ("password", "passwd", "secret", "apikey", "token")
+SECRET_SUFFIXES = ("password", "passwd", "secret", "apikey", "token")
 """Suffixes that mark a run-together word as secret, as in dbpassword or clientsecret."""
-_PHRASES = (
+SECRET_PHRASES = (
     ("api", "key"),
     ("private", "key"),
     ("access", "key"),
@@ -90,8 +90,8 @@ class Redactor:
     """
 
     def __init__(self, extra_names: Iterable[str] = ()) -> None:
-        self._phrases = (*_PHRASES, *(phrase for name in extra_names if (phrase := tuple(_words(name)))))
-        stems = {*_ANYWHERE, *_AT_THE_END, *(phrase[0] for phrase in self._phrases)}
+        self._phrases = (*SECRET_PHRASES, *(phrase for name in extra_names if (phrase := tuple(_words(name)))))
+        stems = {*SECRET_WORDS, *SECRET_LAST_WORDS, *(phrase[0] for phrase in self._phrases)}
         self._prefilter = re.compile("|".join(map(re.escape, sorted(stems))))
 
     def hides(self, name: str) -> bool:
@@ -99,7 +99,9 @@ class Redactor:
         if not self._prefilter.search(name.lower()) or name in _OWN_SETTINGS:
             return False
         words = _words(name)
-        if words[-1] in _AT_THE_END or any(word in _ANYWHERE or word.endswith(_ENDINGS) for word in words):
+        if words[-1] in SECRET_LAST_WORDS or any(
+            word in SECRET_WORDS or word.endswith(SECRET_SUFFIXES) for word in words
+        ):
             return True
         return any(_contains(words, phrase) for phrase in self._phrases)
 
