@@ -101,6 +101,7 @@ COMMAND_OUTPUTS = (
     ("relet alerts add, test, rm", "AlertChannel"),
     ("relet alerts silences", '{"silences": [Silence]}'),
     ("relet alerts silence, unsilence", "Silence"),
+    ("relet alerts forget-beat", "Beat"),
     ("relet webhooks ls, enable, disable, rm", '{"webhooks": [Webhook]}'),
     ("relet webhooks show", "Webhook"),
     ("relet webhooks add, rotate", '{"webhook": Webhook, "secret": str | null}'),

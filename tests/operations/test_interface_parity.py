@@ -34,6 +34,13 @@ def declared(app: App) -> str:
     return ""
 
 
+def with_beat(app: App) -> str:
+    """Record the Beat of a Celery application, and return that application's name."""
+    with app._shared_store.use() as store:
+        store.record_beat("proj")
+    return "proj"
+
+
 HOOK = "https://hooks.example.com/in"
 
 
@@ -204,6 +211,13 @@ CASES = (
         "alerts unsilence ID",
         ("POST", "/silences/end", {"problem": "queue_paused:mail"}),
         lambda app: app.queues["mail"].pause() or app.alerts.silence("queue_paused:mail", "known", until="2h").problem,
+    ),
+    OperationCase(
+        "alerts.forget-beat",
+        lambda app, name: app.alerts.forget_beat(name),
+        "alerts forget-beat ID",
+        ("POST", "/beats/forget", {"name": "proj"}),
+        with_beat,
     ),
     OperationCase(
         "webhooks.put",

@@ -409,6 +409,13 @@ def workers_lack_a_parameter(shop: Shop) -> Repair:
     return shop.app.job(UUID(bytes=job.id)).cancel
 
 
+@causes(Kind.BEAT_STOPPED)
+def beat_stops(shop: Shop) -> Repair:
+    shop.store.record_beat("proj")
+    shop.advance(6 * MINUTE)
+    return lambda: shop.store.record_beat("proj")
+
+
 @causes(Kind.WEBHOOK_FAILING)
 def webhook_is_disabled(shop: Shop) -> Repair:
     shop.app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")

@@ -382,7 +382,21 @@ def schedule_has_a_removed_argument(shop: BusyShop) -> Repair:
     return lambda: shop.app.jobs.cancel(task="removed")
 
 
+def beat_is_deployed(shop: BusyShop) -> None:
+    for _ in range(3):
+        shop.store.record_beat("proj")
+        shop.check_alerts(5)
+
+
+def beat_is_retired(shop: BusyShop) -> Repair:
+    """Let the Beat of another application go on."""
+    shop.store.record_beat("proj")
+    keep(shop, 6, 1, partial(shop.store.record_beat, "other"))
+    return partial(shop.app.alerts.forget_beat, "proj")
+
+
 HARMLESS = {
+    "Beat is deployed": Situation(beat_is_deployed),
     "six corrupt uploads": Situation(corrupt_files_are_rejected, "warning", "6 jobs of thumbnail"),
     "a retry after ten minutes": Situation(
         partial(brief_fault, error=OSError(), minutes=0, retry=Retry(3, first="10m", cap="10m", jitter=False))
@@ -424,6 +438,7 @@ HARMLESS = {
     "a routine is paused with a reason": Situation(partial(routine_is_paused, reason="until the audit")),
 }
 HARMFUL = {
+    "Beat is retired": Situation(beat_is_retired, "critical", "Beat of proj has stopped"),
     "ten jobs arrive for each that runs": Situation(
         partial(backlog_changes, first=1, arrive=10, leave=1), "warning", "the backlog is not shrinking"
     ),
@@ -484,6 +499,7 @@ HARMFUL = {
     ),
 }
 ALSO_ON_POSTGRES = (
+    "Beat is retired",
     "six corrupt uploads",
     "a tenant's backfill shrinks",
     "a backlog drains after a pause",

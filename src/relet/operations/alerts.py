@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from relet.errors import Refused, UsageError
+from relet.errors import NotFound, Refused, UsageError
 from relet.formats.names import checked_name
 from relet.formats.textsafe import one_line
 from relet.operations.not_found import Missing
@@ -19,7 +19,7 @@ from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.problems.find import all_problems
 from relet.operations.problems.snapshot import databases_of, read_snapshot
 from relet.operations.visitor import Role
-from relet.records.alerts import AlertChannel, Silence
+from relet.records.alerts import AlertChannel, Beat, Silence
 from relet.records.formatting import parse_future_time
 from relet.records.record import Record
 from relet.rules.monitoring.alert_destination import (
@@ -195,6 +195,29 @@ def silence(call: Invocation, params: SilenceProblem) -> Silence:
 def unsilence(call: Invocation, params: OneProblem) -> Silence:
     """End a problem's silence early."""
     return call.remove(lambda: _read_silence(call, params.problem), lambda: call.store.delete_silence(params.problem))
+
+
+class OneBeat(Input):
+    """The Beat of one Celery application."""
+
+    name: Name
+    """The name of the Celery application."""
+
+
+@act("alerts.forget-beat", "/beats/forget")
+def forget_beat(call: Invocation, params: OneBeat) -> Beat:
+    """Stop expecting a Celery Beat that you have retired. It is watched again if it ever starts."""
+    return call.remove(lambda: _read_beat(call, params.name), lambda: call.store.forget_beat(params.name))
+
+
+def _read_beat(call: Invocation, name: str) -> Beat:
+    rows = {row.name: row for row in call.store.beats()}
+    if name not in rows:
+        known = ", ".join(rows) or "none"
+        raise NotFound(
+            f"There is no Beat of an application {name!r}. Nothing was changed. Known applications: {known}."
+        )
+    return Beat.of(rows[name])
 
 
 def _problem_keys(call: Invocation) -> set[str]:

@@ -1,4 +1,4 @@
-"""The records of alert channels and silences."""
+"""The records of alert channels and silences, and of the Celery Beats that alerts watch."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.rules.monitoring.alert_destination import ChannelKind
 from relet.rules.monitoring.severity import Severity
-from relet.store.port.alerts import AlertChannelRow, SilenceRow
+from relet.store.port.alerts import AlertChannelRow, BeatRow, SilenceRow
 
 
 class AlertChannel(Record, frozen=True):
@@ -51,3 +51,16 @@ class Silence(Record, frozen=True):
     def of(cls, row: SilenceRow) -> Silence:
         """Build the record from a store row."""
         return cls._from(row, until=from_at(row.until_at))
+
+
+class Beat(Record, frozen=True):
+    """The Beat process of one Celery application."""
+
+    name: str
+    """The name of the Celery application."""
+    seen_at: datetime
+
+    @classmethod
+    def of(cls, row: BeatRow) -> Beat:
+        """Build the record from a store row."""
+        return cls._from(row)

@@ -9,7 +9,7 @@ from relet.app.admin.base import AdminNamespace
 from relet.formats.duration import Duration
 from relet.operations import alerts
 from relet.operations.python import run_operation
-from relet.records.alerts import AlertChannel, Silence
+from relet.records.alerts import AlertChannel, Beat, Silence
 from relet.rules.monitoring.alert_destination import ChannelKind
 from relet.rules.monitoring.severity import Severity
 
@@ -83,6 +83,10 @@ class Alerts(AdminNamespace):
     def unsilence(self, problem: str, *, by: str = "") -> Silence:
         """End a problem's silence early. Raises NotFound if the problem is not silenced."""
         return run_operation(self._app, alerts.unsilence, by, problem=problem)
+
+    def forget_beat(self, name: str, *, by: str = "") -> Beat:
+        """Stop expecting the retired Beat of the Celery application `name`. Raises NotFound if it has had none."""
+        return run_operation(self._app, alerts.forget_beat, by, name=name)
 
     def silences(self) -> list[Silence]:
         """List the silences that have not ended."""

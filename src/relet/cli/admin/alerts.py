@@ -54,6 +54,8 @@ def configure(parser: Parser) -> None:
     for subparser in (silence, subcommands.add("unsilence", "end a silence early", run_unsilence)):
         subparser.add_argument("problem", help="the problem's key, which `relet status` shows")
     subcommands.add("silences", "list silenced problems", run_silences)
+    forget = subcommands.add("forget-beat", "stop expecting a Celery Beat that you have retired", run_forget_beat)
+    forget.add_argument("name", help="the name of the Celery application, which `relet status` shows")
 
 
 def run_ls(host: CommandHost, _args: Namespace, out: Output) -> None:
@@ -126,3 +128,8 @@ def run_silences(host: CommandHost, _args: Namespace, out: Output) -> None:
         Column("reason", lambda silence: silence.reason, flexible=True),
     ]
     out.records("silences", host.perform(alerts.silences).silences, columns, "no problem is silenced")
+
+
+def run_forget_beat(host: CommandHost, args: Namespace, out: Output) -> None:
+    beat = host.perform(alerts.forget_beat, name=args.name)
+    out.record(beat, lambda: [f"forgot the Beat of {safe_text(beat.name)}; it is watched again if it ever starts"])

@@ -54,6 +54,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     failures.expiring_jobs,
     failures.dead_letters,
     schedules.schedule_problems,
+    schedules.stopped_beats,
     inbox.stalled_inbox,
     outbox.stalled_outbox,
     deliveries.webhook_problems,

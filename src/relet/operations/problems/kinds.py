@@ -28,6 +28,7 @@ class Kind(StrEnum):
     KEY_MISSING = auto()
     NO_CAPABLE_WORKER = auto()
     LIMIT_UNDECLARED = auto()
+    BEAT_STOPPED = auto()
     SCHEDULE_FAILING = auto()
     SCHEDULE_OVERDUE = auto()
     SCHEDULE_UNRUNNABLE = auto()

@@ -1,4 +1,4 @@
-"""Detect routines and schedules that fail, are overdue, miss their due times, or cannot run."""
+"""Detect routines and schedules that fail, are overdue, miss their due times, or cannot run, and a stopped Beat."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from relet.rules.monitoring.cause import display_line
 from relet.rules.monitoring.severity import Severity
 from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
+from relet.store.port.alerts import BEAT_RECORD_US
 from relet.store.port.problems import FailedJob, RunningJob
 from relet.store.port.rows import ScheduleRow
 
@@ -51,6 +52,18 @@ def schedule_problems(snapshot: Snapshot) -> Problems:
             yield from list(_overdue(row, snapshot)) or _skipped(row, snapshot, retrying, hung)
     for row in snapshot.facts.paused_schedules:
         yield from _forgotten_pause(row, snapshot)
+
+
+def stopped_beats(snapshot: Snapshot) -> Problems:
+    """Report each Celery Beat that has been gone for `alert_after`. A shorter gap, as in a deploy, is not even listed."""
+    for name, seen_at in snapshot.store.beats():
+        if snapshot.now - seen_at > 2 * BEAT_RECORD_US and not snapshot.is_recent(seen_at + BEAT_RECORD_US):
+            what = (
+                f"Celery's Beat of {name} has stopped or hangs, so its periodic tasks are not sent; "
+                f"last seen {format_us(snapshot.now - seen_at)} ago"
+            )
+            advice = f"restart `celery beat`; or, if you have retired it: relet alerts forget-beat {quote(name)}"
+            yield Problem(Kind.BEAT_STOPPED, name, "critical", what, advice, seen_at, "/workers", (Kind.NO_WORKER,))
 
 
 def _dormant(row: ScheduleRow) -> Problem:

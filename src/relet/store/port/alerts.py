@@ -7,8 +7,10 @@ from typing import NamedTuple, Protocol
 from relet.rules.monitoring.alert_destination import ChannelKind, Destination
 from relet.rules.monitoring.alerts import AlertState
 from relet.rules.monitoring.severity import Severity
-from relet.runtime.clock import MINUTE
+from relet.runtime.clock import MINUTE, SECOND
 
+BEAT_RECORD_US = 10 * SECOND
+"""How often Celery's Beat records that it is alive."""
 MAX_DELAY_US = 10 * MINUTE
 """The longest interval between two checks for problems to report to an alert channel.
 
@@ -35,6 +37,13 @@ class AlertChannelRow(NamedTuple):
     While a process has locked the channel to send alerts, this field holds the time at which the lock expires.
     """
     is_due: bool
+
+
+class BeatRow(NamedTuple):
+    """When the Beat of one Celery application was last alive."""
+
+    name: str
+    seen_at: int
 
 
 class SilenceRow(NamedTuple):
@@ -97,4 +106,16 @@ class AlertPort(Protocol):
 
     def silences(self) -> list[SilenceRow]:
         """Return the silences that have not ended, sorted by problem."""
+        ...
+
+    def record_beat(self, name: str) -> None:
+        """Record that the Beat of the Celery application with this name is alive."""
+        ...
+
+    def forget_beat(self, name: str) -> bool:
+        """Delete the record of a Beat. Returns False if there is none."""
+        ...
+
+    def beats(self) -> list[BeatRow]:
+        """Return every Beat that has run and was not forgotten, sorted by name."""
         ...

@@ -1479,7 +1479,8 @@ create table relet.origin (
     name text not null primary key
 );
 
--- When each maintenance task that one worker does on behalf of all was last done.
+-- When each maintenance task that one worker does on behalf of all was last done, and when each Celery Beat was
+-- last alive.
 create table relet.done_last (
     what text collate "C" not null primary key,
     at bigint not null

@@ -10,7 +10,7 @@ from relet.rules.monitoring.alert_destination import Destination
 from relet.rules.monitoring.alerts import AlertState
 from relet.rules.monitoring.severity import Severity
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow, SilenceRow
+from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow, BeatRow, SilenceRow
 
 
 class AlertMethods(StoreMethods):
@@ -77,3 +77,12 @@ class AlertMethods(StoreMethods):
 
     def silences(self) -> list[SilenceRow]:
         return [SilenceRow(*row) for row in self._read_rows("silences")]
+
+    def record_beat(self, name: str) -> None:
+        self._write_one("beat_put", beat=name)
+
+    def forget_beat(self, name: str) -> bool:
+        return self._write_one("beat_delete", beat=name) > 0
+
+    def beats(self) -> list[BeatRow]:
+        return [BeatRow(*row) for row in self._read_rows("beats")]

@@ -62,3 +62,14 @@ delete from relet.silence where until_at <= relet.now_us();
 -- name: silences
 select s.problem, s.until_at, s.reason, s.created_by, s.created_at
 from relet.silence s where s.until_at > relet.now_us() order by s.problem;
+
+-- name: beat_put
+-- Record that the Beat of a Celery application is alive.
+insert into relet.done_last (what, at) values ('beat:' || :beat, relet.now_us())
+on conflict (what) do update set at = excluded.at;
+
+-- name: beat_delete
+delete from relet.done_last where what = 'beat:' || :beat;
+
+-- name: beats
+select substr(d.what, 6), d.at from relet.done_last d where d.what >= 'beat:' and d.what < 'beat;' order by d.what;

@@ -1194,7 +1194,8 @@ create table relet_origin (
     name text not null primary key
 ) without rowid, strict;
 
--- When each maintenance task that one worker does on behalf of all was last done.
+-- When each maintenance task that one worker does on behalf of all was last done, and when each Celery Beat was
+-- last alive.
 create table relet_done_last (
     what text not null primary key,
     at integer not null

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
+from relet.contrib.celery.hosted.beat_heartbeat import BeatHeartbeat
 from relet.contrib.celery.hosted.other_brokers import find_other_brokers, warn_of_other_brokers
 from relet.contrib.celery.hosted.pool import note_result
 from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
@@ -14,6 +15,7 @@ from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.tasks import declare_tasks
 from relet.introspection.celery import signals
 from relet.operations.doctor.findings import Findings
+from relet.runtime.clock import SystemClock
 from relet.settings import Settings
 
 if TYPE_CHECKING:
@@ -31,6 +33,12 @@ class HostedAdapter(CeleryAdapter):
         """The boot step, if this process is Celery's worker or one of its children."""
         self._has_sent = False
         signals.task_postrun.connect(note_result)
+        # Older Celery versions take the methods of two instances for one receiver.
+        signals.beat_init.connect(self._on_beat_init, dispatch_uid=f"relet-beat-{id(self)}")
+
+    def _on_beat_init(self, sender: Any, **_details: object) -> None:
+        if getattr(sender, "app", None) is self._celery:
+            BeatHeartbeat(self.bridge, SystemClock()).watch(sender.scheduler)
 
     def findings(self) -> Findings:
         yield from super().findings()
