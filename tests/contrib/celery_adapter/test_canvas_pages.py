@@ -9,6 +9,7 @@ from celery import chord, group
 from starlette.testclient import TestClient
 
 from relet.job.job import options_of
+from relet.operations import chord_summary
 from relet.web.pages.page import ROOT
 from relet.web.pages.timeline import MAX_ITEMS
 from tests.contrib.celery_adapter.deployment import deployed
@@ -20,6 +21,13 @@ def timeline(shop, task_id):
         page = browser.get(f"{ROOT}/jobs", params={"q": task_id})
     rows = page.text.partition('<ol class="timeline">')[2].partition("</ol>")[0]
     return page.url.path.rpartition("/")[2], set(re.findall(r'/jobs/([\w-]+)"', rows))
+
+
+def summary(shop, job_id):
+    """Return what a job's page says about its chord."""
+    with TestClient(shop.relet.dashboard(open_to_all=True, hosts=["testserver"])) as browser:
+        page = browser.get(f"{ROOT}/jobs/{job_id}").text
+    return re.sub(r"<.*?>", "", page.partition("part of a failed chord")[2].partition("</p>")[0])
 
 
 def job_ids(shop):
@@ -66,6 +74,26 @@ def test_id_of_a_large_failed_chord_leads_to_its_dead_member(shop):
     (dead,) = (str(letter.id) for letter in shop.relet.dead.list())
     assert timeline(shop, result.id)[0] == dead
     assert dead in timeline(shop, result.parent[0].id)[1]
+
+
+@pytest.mark.slow
+def test_pages_of_a_failed_chord_sum_it_up(shop, monkeypatch):
+    add, total = shop.tasks.add, shop.tasks.total
+    members = [add.s(1, 1), add.s(1, 1) | add.s(1), add.s(1, "one") | add.s(1), add.s(2, 2)]
+    chord(members, total.s() | add.s(1)).delay()
+    failed_chord = job_ids(shop)
+    chord([add.s(1, 1), add.s(1, 1)], total.s()).delay()
+    group(add.s(1, 1), add.s(1, "two")).delay()
+    others = job_ids(shop) - failed_chord
+    assert {summary(shop, job_id) for job_id in failed_chord} == {""}
+
+    shop.command("worker", "-A", "shop", "--burst", worker_pool="threads", status=1)
+
+    sentence = f"3 of 4 succeeded, and {total.name} has not run."
+    assert {summary(shop, job_id) for job_id in failed_chord} == {f": {sentence}"}
+    assert {summary(shop, job_id) for job_id in others} == {""}
+    monkeypatch.setattr(chord_summary, "MAX_READ", 2)
+    assert {summary(shop, job_id) for job_id in failed_chord} == {f": at most {sentence}"}
 
 
 def test_task_outside_a_canvas_stores_no_links(shop):

@@ -12,7 +12,7 @@ from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import run_script
 from relet.store.jobs.idempotency_keys import read_aliases
-from relet.store.port.adapters import related_key
+from relet.store.port.adapters import Relative, counter_key, related_key
 from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, SearchResult, like_pattern, page_size
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
@@ -49,6 +49,16 @@ class JobReading(StoreMethods):
     def jobs_related_to(self, external_id: str, limit: int) -> list[bytes]:
         rows = self._read_rows("adapter_fields", key=related_key(external_id), limit=limit)
         return [bytes.fromhex(field) for (field,) in rows]
+
+    def relatives(self, ids: Sequence[bytes]) -> list[Relative]:
+        with self._db.single_read() as tx:
+            return [Relative(*row) for row in tx.each("relative_state", [{"job_id": each} for each in sorted(ids)])]
+
+    def dead_ids_from(self, least: bytes, limit: int) -> list[bytes]:
+        return [job_id for (job_id,) in self._read_rows("dead_ids_from", least=least, limit=limit)]
+
+    def count_fields(self, key: str) -> int:
+        return sum(self._read_rows("adapter_value_count", key=key, counter=counter_key(key))[0])
 
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
         with self._db.single_read() as tx:

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Generator, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from relet.job.job import ClaimKey
 
 T = TypeVar("T")
+
+
+class Relative(NamedTuple):
+    """A job that another library has linked to others."""
+
+    id: bytes
+    options: str | None
+    end_state: str | None
+    """The job's state if it has ended, or else None."""
 
 
 class AdapterPort(Protocol):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from relet.job.state import State
 from relet.rules.costs.budget import BudgetUsage
+from relet.store.port.adapters import Relative
 from relet.store.port.admin import AdminInsights
 from relet.store.port.costs import BudgetRow, BudgetUsageRow, CostFilter, CostRow
 from relet.store.port.dependencies import BatchRow, EdgeRow, ParentRow
@@ -76,6 +77,18 @@ class Insights(
 
         Some of them may have been deleted, or never committed.
         """
+        ...
+
+    def relatives(self, ids: Sequence[bytes]) -> list[Relative]:
+        """Return those of these jobs that exist, the oldest first, without reading their arguments."""
+        ...
+
+    def dead_ids_from(self, least: bytes, limit: int) -> list[bytes]:
+        """Return the first dead jobs whose id is at least `least`."""
+        ...
+
+    def count_fields(self, key: str) -> int:
+        """Return the number of fields in a key of a Celery chord, mostly from its counter."""
         ...
 
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:

@@ -65,6 +65,16 @@ on conflict (key, field) do update set counted = v.counted + excluded.counted, e
 -- name: adapter_fields
 select v.field from relet.adapter_value v where v.key = :key order by v.field limit :limit;
 
+-- name: relative_state
+-- Return the options of a job, and its state if it has ended.
+select j.id, j.options,
+       coalesce((select 'dead' from relet.dead d where d.job_id = :job_id),
+                (select f.outcome from relet.finished f where f.job_id = :job_id))
+from relet.job j where j.id = :job_id;
+
+-- name: dead_ids_from
+select d.job_id from relet.dead d where d.job_id >= :least order by d.job_id limit :limit;
+
 -- name: adapter_progress_set
 update relet.running set percent = :percent, message = :message, progress_at = relet.now_us()
 where job_id = :job_id and epoch = :epoch;

@@ -17,6 +17,7 @@ from relet.errors import NotFound
 from relet.job.job import options_of
 from relet.job.state import State
 from relet.job.trace import decode_trace
+from relet.operations.chord_summary import summarize_failed_chord
 from relet.operations.jobs import ShownJob
 from relet.operations.retries import count_cancelled
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
@@ -115,7 +116,12 @@ def _trace(request: PageRequest, options: str | None) -> tuple[str, str]:
 
 def _load_timeline(request: PageRequest) -> PageData:
     store = request.call.store
-    return {"timeline": timeline(related_job_rows(store.insights, UUID(request.path_params["id"]).bytes), store.now())}
+    job_id = UUID(request.path_params["id"]).bytes
+    row = store.insights.job(job_id)
+    return {
+        "timeline": timeline(related_job_rows(store.insights, job_id), store.now()),
+        "chord": row and summarize_failed_chord(store, row),
+    }
 
 
 def _load_deliveries(request: PageRequest) -> PageData:
