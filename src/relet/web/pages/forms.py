@@ -53,6 +53,8 @@ NEEDS_CONFIRMATION = frozenset(
 ) | frozenset(
     (
         "alerts.delete",
+        "alerts.forget-beat",
+        "workers.forget",
         "dead.undo",
         "flows.skip",
         "routines.delete",
