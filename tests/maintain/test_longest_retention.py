@@ -86,6 +86,13 @@ def test_worker_for_all_queues_is_replaced_only_by_its_own_application(
     assert rig.store.longest_retention() == kept
 
 
+@pytest.mark.parametrize(("old_is_burst", "kept_us"), [(False, 90 * DAY), (True, WEEK)])
+def test_burst_worker_replaces_only_another_one(rig: Rig, old_is_burst: bool, kept_us: int):
+    stop(rig, start(rig, Retention(90 * DAY, is_burst=old_is_burst), "billing"))
+    start(rig, Retention(WEEK, is_burst=True), "billing")
+    assert rig.store.longest_retention().finished_us == kept_us
+
+
 def test_each_remembered_period_lapses_when_its_worker_has_been_gone_for_that_long(rig: Rig):
     stop(rig, start(rig, Retention(WEEK, 30 * DAY, 90 * DAY), "host-1"))
     rig.bed.advance(8 * DAY)

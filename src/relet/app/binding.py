@@ -29,6 +29,10 @@ from relet.store.port.store import StoreTransaction
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+Watcher = Callable[[bool], None]
+"""Is called just before a transaction ends or begins a savepoint. Its argument is False before a rollback."""
+
+
 class BoundTransaction:
     """The database transaction that enqueues use inside an `app.bind` or `app.transaction` block.
 
@@ -36,7 +40,7 @@ class BoundTransaction:
     is therefore set at the end of the block, so that such code stops using the transaction.
     """
 
-    __slots__ = ("_pid", "has_failed", "over", "own", "tx")
+    __slots__ = ("_pid", "has_failed", "over", "own", "tx", "watchers")
 
     def __init__(self, tx: object | None, *, own: bool = False) -> None:
         self.tx = tx
@@ -48,7 +52,13 @@ class BoundTransaction:
         self.over = False
         self.has_failed = False
         """Whether an exception has ended the block."""
+        self.watchers: list[Watcher] | None = None
+        """None unless the block is an `app.transaction()`, whose end Relet can announce."""
         self._pid = os.getpid()
+
+    def tell_watchers(self, keeps_writes: bool) -> None:
+        for watcher in [*(self.watchers or ())]:
+            watcher(keeps_writes)
 
     @property
     def is_active(self) -> bool:
@@ -144,11 +154,19 @@ class AppTransaction:
 
     def __enter__(self) -> Any:
         _raise_if_in_pooled_generator()
+        if (outer := self._binding.get()) is not None:
+            outer.tell_watchers(keeps_writes=True)
         return self._bind(self._begin(get_ident()))
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._stack.close()
-        self._end(error)
+        try:
+            self._bound.tell_watchers(keeps_writes=error is None)
+        except BaseException as failure:
+            error = failure
+            raise
+        finally:
+            self._stack.close()
+            self._end(error)
 
     async def __aenter__(self) -> Any:
         from asyncio import CancelledError
@@ -191,7 +209,9 @@ class AppTransaction:
             self._app._shared_store.transaction,
         )
         self._stack.enter_context(using_connection(shared_connection))
-        self._stack.enter_context(bind_transaction(self._binding, BoundTransaction(None, own=True)))
+        self._bound = BoundTransaction(None, own=True)
+        self._bound.watchers = []
+        self._stack.enter_context(bind_transaction(self._binding, self._bound))
         return transaction.connection
 
     def _end(self, error: BaseException | None) -> None:

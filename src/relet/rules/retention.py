@@ -24,6 +24,8 @@ class Retention(msgspec.Struct, frozen=True):
     finished_us: int = 0
     dead_us: int = 0
     audit_us: int = 0
+    is_burst: bool = False
+    """Whether the worker exits when no job is left. An operator may run one by hand, without the usual settings."""
 
     @property
     def by_setting(self) -> dict[str, int]:
@@ -54,9 +56,9 @@ def in_force(recorded: Sequence[WorkerRetention], now: int) -> list[WorkerRetent
         if row.ended_at is None:
             current.append(row)
         elif not any(_replaces(other, row, row.ended_at) for other in recorded):
-            periods = [us if now - row.ended_at < us else 0 for us in row.retention.by_setting.values()]
-            if any(periods):
-                current.append(replace(row, retention=Retention(*periods)))
+            finished, dead, audit = (us if now - row.ended_at < us else 0 for us in row.retention.by_setting.values())
+            if finished or dead or audit:
+                current.append(replace(row, retention=Retention(finished, dead, audit)))
     return current
 
 
@@ -67,6 +69,8 @@ def longest(workers: Iterable[WorkerRetention]) -> Retention:
 
 def _replaces(new: WorkerRetention, old: WorkerRetention, ended_at: int) -> bool:
     if new.queues != old.queues or new.started_at <= max(old.started_at, ended_at - MAX_OVERLAP_US):
+        return False
+    if new.retention.is_burst and not old.retention.is_burst:
         return False
     # Two applications that share a store may both serve all queues. Only their tasks tell them apart.
     return (

@@ -505,7 +505,7 @@ class Worker(WorkerContextManager):
         return session_info(
             self.settings,
             session_id,
-            self._consumer_thread.consumer.config.tasks,
+            self._consumer_thread.consumer.config,
             tuple(self._app._declared_schedules),
             self._clock.boot(),
             self._locks.directory_id,

@@ -323,3 +323,34 @@ def test_members_of_a_group_share_the_statements_of_a_transaction(project):
     with project.running("-m", "relet", "worker", "-A", "proj", "--slots", "1"):
         until(lambda: notes(project).count("atomic") == 3)
     assert notes(project) == ["atomic"] * 3 + ["joined"] * 2
+
+
+SEND_PAGES = """
+import proj, django
+django.setup()
+from contextlib import nullcontext, suppress
+from celery import group
+from django.db import connections, transaction
+from notes.tasks import note
+def pages(name):
+    for page in range(3):
+        with suppress(LookupError), transaction.atomic():
+            yield from (note.si(f"{name}-{page}") for _ in range(12))
+            if page == 1:
+                raise LookupError
+for name, outer in (("commit", nullcontext), ("savepoint", transaction.atomic)):
+    with outer():
+        group(pages(name)).delay()
+assert "commit" not in vars(connections["default"])
+"""
+
+
+def test_members_share_the_fate_of_a_transaction_that_their_generator_opens(project):
+    project.python(*MANAGE, "migrate", "--settings", "proj.settings")
+    project.python("-c", SEND_PAGES)
+
+    project.python("-m", "relet", "worker", "-A", "proj", "--burst")
+
+    # Celery reads up to three members ahead, and so sends those in the next transaction.
+    counts = [notes(project).count(f"{name}-{page}") for name in ("commit", "savepoint") for page in range(3)]
+    assert counts == pytest.approx([12, 0, 12] * 2, abs=3)

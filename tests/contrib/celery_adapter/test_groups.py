@@ -1,7 +1,7 @@
 """How the members of a group or chord are written. No worker runs here, unless a test says so."""
 
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -152,6 +152,22 @@ def test_rollback_inside_the_generator_spares_the_members(shop):
     group(members()).delay()
 
     assert sent(shop) == [*range(6)]
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_members_share_the_fate_of_a_transaction_that_their_generator_opens(shop, is_nested):
+    def pages():
+        for page in range(3):
+            with suppress(LookupError), shop.relet.transaction():
+                yield from (shop.tasks.add.s(page, n) for n in range(20))
+                if page == 1:
+                    raise LookupError
+
+    with shop.relet.transaction() if is_nested else nullcontext():
+        group(pages()).delay()
+
+    # Celery reads up to three members ahead, and so sends those in the next transaction.
+    assert [sent(shop).count(page) for page in range(3)] == pytest.approx([20, 0, 20], abs=3)
 
 
 @contextmanager

@@ -126,6 +126,10 @@ class Bridge:
         else:
             self.app._write_jobs(jobs, self.blocking_transaction())
 
+    def transaction_for(self, task: str) -> Any:
+        """Return the caller's connection through which a job of this task is written, or None for the app's own."""
+        return self.app._resolve_transaction(None) if self.joins_now(task) else self.blocking_transaction()
+
     def joins_now(self, task: str) -> bool:
         """Return whether a job of this task would join the caller's transaction. The jobs of an atomic task always do."""
         return bool(self.joins_transaction(task) or atomic_transaction())

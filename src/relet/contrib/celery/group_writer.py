@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, NamedTuple
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.canvas import index_relatives
+from relet.contrib.celery.transaction_watch import watch_transaction
 from relet.errors import OutcomeUnknown, ReletError, StoreError
 from relet.introspection.celery import exceptions, signals
 from relet.job.job import NewJob
@@ -41,6 +42,7 @@ class GroupWriter:
         self._owner: tuple[int, int] | None = _this_thread()
         self._lock = threading.Lock()  # It is looked up now, because gevent may have replaced it since the import.
         self._timer: threading.Timer | None = None
+        self._end_watch: Callable[[], None] | None = None
         self._jobs: list[NewJob] = []
         self._bytes = 0
         self._destination = Destination(task_joins=False, is_in_transaction=False)
@@ -68,7 +70,7 @@ class GroupWriter:
             if fits and (self._is_full or not may_wait):
                 self._write_batch()
             # In a transaction, no member could start before the commit, so it needs no timer.
-            if may_wait and (self._jobs or is_in_transaction or self._start_timer()):
+            if may_wait and (self._jobs or (self._start_watch(job) if is_in_transaction else self._start_timer())):
                 self._destination = destination
                 self._jobs.append(job)
                 self._bytes += len(job.args)
@@ -92,7 +94,7 @@ class GroupWriter:
         try:
             if error is None:
                 self._flush()
-            elif self._jobs and not self._has_raised and not self._was_rolled_back():
+            elif self._jobs and not self._has_raised:
                 try:
                     self._flush()
                 except Exception as second:  # noqa: BLE001  the caller must get the first error
@@ -100,10 +102,6 @@ class GroupWriter:
         finally:
             with self._lock:
                 self._clear()
-
-    def _was_rolled_back(self) -> bool:
-        """Return whether the batch belongs to a transaction that has ended, such as one inside the group's generator."""
-        return self._destination.is_in_transaction and self._bridge.commits_at_once()
 
     @property
     def _is_full(self) -> bool:
@@ -127,6 +125,21 @@ class GroupWriter:
             return False
         self._timer = timer
         return True
+
+    def _start_watch(self, job: NewJob) -> bool:
+        bridge = self._bridge
+        self._end_watch = watch_transaction(bridge.app, bridge.transaction_for(job.task), self._before_boundary)
+        return self._end_watch is not None
+
+    def _before_boundary(self, keeps_writes: bool) -> None:
+        if self._lock.locked():  # This is a savepoint of the writer's own.
+            return
+        with self._lock:
+            try:
+                if keeps_writes:
+                    self._write_batch()
+            finally:
+                self._clear()
 
     def _write_overdue(self) -> None:
         # After a failure, the sender repeats the write and gets the error.
@@ -156,7 +169,9 @@ class GroupWriter:
     def _clear(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = None
+        if self._end_watch is not None:
+            self._end_watch()
+        self._timer = self._end_watch = None
         self._jobs = []
         self._bytes = 0
         self._was_tried = False

@@ -184,7 +184,7 @@ def lease_process_config(settings: Settings) -> LeaseProcessConfig:
 def session_info(
     settings: Settings,
     session_id: bytes,
-    tasks: tuple[str, ...],
+    config: WorkerConfig,
     routines: tuple[str, ...],
     boot: str,
     lock_place: str,
@@ -192,14 +192,14 @@ def session_info(
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
     only_sends_webhooks = tuple(settings.queues) == (webhook.QUEUE,)
-    retention = Retention(settings.keep_finished_us, settings.keep_dead_us, settings.keep_audit_us)
+    retention = Retention(settings.keep_finished_us, settings.keep_dead_us, settings.keep_audit_us, config.is_burst)
     return SessionInfo(
         session_id,
         settings.worker,
         host_name(),
         os.getpid(),
         tuple(settings.queues),
-        tasks,
+        config.tasks,
         settings.offers,
         settings.slots,
         settings.tier,
