@@ -118,7 +118,9 @@ def test_audit_log_records_how_many_items_were_changed_when_a_bulk_action_fails_
         return bulk.done(str(one), "changed")
 
     def many(call: Invocation, _given: Input) -> Changes:
-        return bulk.apply_to_each(call, range(5), change, lambda one: bulk.refused(str(one), ""), dry_run=False)
+        return bulk.apply_to_each(
+            call, [bulk.Part(range(5))], change, lambda one: bulk.refused(str(one), ""), dry_run=False
+        )
 
     act = Operation("things.change", "POST", "/things", Role.OPERATOR, many)
     with pytest.raises(

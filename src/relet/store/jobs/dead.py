@@ -45,7 +45,7 @@ from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
 from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
 from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_after_retry, restore_dependents
-from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, page_size
+from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, mention_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
 ERROR_PAGE_SIZE = 1_000
@@ -414,7 +414,7 @@ class DeadLetterReading(StoreMethods):
                     "dead_letter", [{"job_id": job_id} for job_id in islice(_matching_job_ids(tx, wanted), size)]
                 )
             else:
-                text_like = like_pattern(wanted.mentions)
+                text_like = mention_pattern(wanted.mentions)
                 rows = tx.all("dead_page", before=before, limit=size, text_like=text_like, **_conditions(wanted))
             return [_dead_row(row) for row in rows]
 

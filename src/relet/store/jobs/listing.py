@@ -14,7 +14,16 @@ from relet.store.db.script import run_script
 from relet.store.jobs.idempotency_keys import read_aliases
 from relet.store.port.adapters import Relative, counter_key, related_key
 from relet.store.port.order import LineRow
-from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, SearchResult, like_pattern, page_size
+from relet.store.port.page import (
+    ANY_TEXT,
+    ANY_TIME,
+    FIRST_ID,
+    LAST_ID,
+    SearchResult,
+    like_pattern,
+    mention_pattern,
+    page_size,
+)
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
 from relet.store.port.values import JobUsage, LogLine
 
@@ -142,7 +151,7 @@ def _conditions(wanted: JobFilter) -> dict[str, Any]:
         "created_before": ANY_TIME if wanted.created_before is None else wanted.created_before,
         "stuck_us": wanted.stuck_us if wanted.stuck_us is not None else -1,
         "resolved": -1 if wanted.resolved is None else int(wanted.resolved),
-        "text_like": like_pattern(wanted.mentions),
+        "text_like": mention_pattern(wanted.mentions),
         "before": wanted.before or LAST_ID,
         "least": wanted.least or FIRST_ID,
         "limit": page_size(wanted.limit),

@@ -58,3 +58,9 @@ def next_id(raw: bytes) -> bytes | None:
     """
     number = int.from_bytes(raw) + 1
     return number.to_bytes(16) if number < 1 << 128 else None
+
+
+def mention_pattern(text: str | None) -> str:
+    """Return the `like_pattern` for a text in stored JSON. It matches everything if JSON has to escape that text."""
+    inner = (text or "").removesuffix('"')
+    return like_pattern(None if '"' in inner or "\\" in inner or not inner.isprintable() else text)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from relet.errors import StoreError
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
+from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import WorkerInfo
 from relet.rules.limits.breaker import queue_breaker
 from relet.rules.monitoring.run_stats import RunCounters
@@ -83,6 +84,7 @@ def load_detail_page(request: PageRequest) -> PageData:
         "queue_query": str(PageQuery.of({"queue": name})),
         "slots": {name: slots_for(workers, name)},
         "workers": [worker for worker in workers if worker.serves(name)],
+        "start": "" if slots_for(workers, name) else WorkerAdvice(request.call.store.insights).worker_for(name),
     }
 
 
