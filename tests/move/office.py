@@ -10,7 +10,7 @@ from relet.store.move.protocol import open_database
 from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
-CACHED_COLUMNS = {("ready", "args"), ("order_arrival", "job_ids")}
+CACHED_COLUMNS = {("ready", "args"), ("order_arrival", "job_ids"), ("session", "gathering")}
 """The columns that only PostgreSQL has, and that may stay null."""
 
 EXPECTED_RUNS = {

@@ -17,7 +17,7 @@ WAITING = """select 1 from pg_locks join pg_database on oid = database
 def test_listing_jobs_survives_a_deadlock_with_the_removal_of_a_partition(new_migrated_pg_url: str):
     """A connection checks for a deadlock only once in each wait, so the reader must be the last to start waiting.
 
-    The reader locks `job`, `running` and `finished` in this order. A third connection delays it at `running`.
+    The reader locks `job`, `dead` and `finished` in this order. A third connection delays it at `dead`.
     """
     url = new_migrated_pg_url
     with closing(App(url)) as app, ThreadPoolExecutor(2) as threads, psycopg.connect(url) as cleanup:
@@ -25,9 +25,9 @@ def test_listing_jobs_survives_a_deadlock_with_the_removal_of_a_partition(new_mi
         cleanup.execute("set deadlock_timeout = '1h'")  # Only the reader notices the deadlock.
         cleanup.execute("lock table relet.finished in access exclusive mode")
         with psycopg.connect(url) as delay:
-            delay.execute("lock table relet.running in access exclusive mode")
+            delay.execute("lock table relet.dead in access exclusive mode")
             listed = threads.submit(app.jobs.list)
-            until(lambda: delay.execute(WAITING, ["relet.running"]).fetchone())
+            until(lambda: delay.execute(WAITING, ["relet.dead"]).fetchone())
             removed = threads.submit(cleanup.execute, "lock table relet.job in access exclusive mode; commit")
             until(lambda: delay.execute(WAITING, ["relet.job"]).fetchone())
 

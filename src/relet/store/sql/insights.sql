@@ -143,7 +143,9 @@ left lookup join relet.control c on c.job_id = j.id and c.verb = 'cancel' and d.
 
 -- name: insight_window
 -- Return the job id that comes `:n` rows after `:before`, going backwards through the table of a state or through all
--- jobs.
+-- jobs. `job` comes before `finished`, because dropping a day's partitions locks them in that order.
+select id from (select id from relet.job where :state = 'any' and id < :before order by id desc limit 1 offset :n) j
+union all
 select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id < :before order by job_id desc limit 1 offset :n) w
 union all
 select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id < :before order by job_id desc limit 1 offset :n) s
@@ -153,9 +155,7 @@ union all
 select job_id from (select job_id from relet.dead where :state = 'dead' and job_id < :before order by job_id desc limit 1 offset :n) d
 union all
 select job_id from (select job_id from relet.finished where :state in ('succeeded', 'cancelled') and job_id < :before
-                    order by job_id desc limit 1 offset :n) f
-union all
-select id from (select id from relet.job where :state = 'any' and id < :before order by id desc limit 1 offset :n) j;
+                    order by job_id desc limit 1 offset :n) f;
 
 -- name: insight_ids_ending
 -- Return the job ids in a range whose hexadecimal text matches a pattern (primary key).

@@ -70,7 +70,8 @@ class RemoteMaintenance:
 
 def given_retention(settings: Settings) -> Retention:
     """Return the retention periods that were set for this server, which its remote workers record as theirs."""
-    return Retention(*(getattr(settings, f"{name}_us") if name in settings.given else 0 for name in RETENTION))
+    finished, dead, audit = (getattr(settings, f"{name}_us") if name in settings.given else 0 for name in RETENTION)
+    return Retention(finished, dead, audit)
 
 
 def _without_default_retention(settings: Settings) -> Settings:
