@@ -30,7 +30,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 Watcher = Callable[[bool], None]
-"""Is called just before a transaction ends or begins a savepoint. Its argument is False before a rollback."""
+"""A callback that runs just before a commit, a savepoint or a rollback. It gets False before a rollback."""
 
 
 class BoundTransaction:
@@ -53,7 +53,7 @@ class BoundTransaction:
         self.has_failed = False
         """Whether an exception has ended the block."""
         self.watchers: list[Watcher] | None = None
-        """None unless the block is an `app.transaction()`, whose end Relet can announce."""
+        """The callbacks of an `app.transaction()`. None for `app.bind`, because the caller ends that transaction."""
         self._pid = os.getpid()
 
     def tell_watchers(self, keeps_writes: bool) -> None:

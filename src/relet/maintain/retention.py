@@ -28,6 +28,7 @@ class Prune(msgspec.Struct):
     keep_finished_us: int
     keep_dead_us: int
     _position: bytes | None = None
+    """Where the next batch continues, or None to start from the oldest job."""
     _batches: int = 0
 
     def run(self, store: Store) -> int | None:
@@ -35,9 +36,9 @@ class Prune(msgspec.Struct):
         current = in_force(recorded, store.now())
         if lapsed := {row.session_id for row in recorded} - {row.session_id for row in current}:
             store.isolation.run_one("lapsed retention", partial(store.forget_retention, sorted(lapsed)))
-        others = longest(current)
-        finished_us = max(self.keep_finished_us, others.finished_us)
-        pruned = store.prune(finished_us, max(self.keep_dead_us, others.dead_us), BATCH, self._position)
+        asked = longest(current)
+        finished_us = max(self.keep_finished_us, asked.finished_us)
+        pruned = store.prune(finished_us, max(self.keep_dead_us, asked.dead_us), BATCH, self._position)
         goes_on = pruned.has_more and self._batches < MAX_PASS_BATCHES and not store.isolation.has_skipped_items
         self._position = pruned.position if goes_on else None
         self._batches = self._batches + 1 if goes_on else 0

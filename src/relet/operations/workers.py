@@ -103,7 +103,7 @@ def forget(call: Invocation, params: OneWorker) -> Asked:
         raise Refused(f"Worker {params.worker} has not exited, so its retention still counts. Nothing was changed.")
     if not alike:
         raise NotFound(
-            f"The retention of no worker named {params.worker!r} is remembered. "
+            f"The store remembers no retention settings for a worker named {params.worker!r}. Nothing was changed. "
             "`relet doctor` names the workers that keep history longer than others."
         )
     session_ids = sorted(row.session_id for row in exited if (row.queues, row.retention) in alike)

@@ -28,8 +28,8 @@ class WorkerAdvice:
     def kind_for(self, task: str = "", job: JobRow | None = None) -> WorkerKind:
         """Return the kind of worker for a task, or for the store's work in general.
 
-        The task's definition decides if it is loaded. Otherwise the latest worker with the task shows whether it is
-        remote, and `job`, or else the store's newest jobs, whether it is Celery's.
+        The task's definition decides if it is loaded. Otherwise the task is remote if its latest worker was, and it is
+        Celery's if `job` is. Without a `job`, the store's newest jobs stand in for it.
         """
         if task in self._declared:
             spec = self._declared[task]._spec
@@ -40,7 +40,7 @@ class WorkerAdvice:
         return WorkerKind.REMOTE if is_remote else WorkerKind.CELERY if is_celery else WorkerKind.RELET
 
     def worker_for(self, queue: str = "", task: str = "") -> str:
-        """Return `worker_to_start` for a task, or else for the queue's first job."""
+        """Return the command or the description of the worker for a task, or else for the queue's first job."""
         job = None
         if queue and not task:
             for first in self._insights.queue_head(queue, 1):
@@ -48,7 +48,7 @@ class WorkerAdvice:
         return worker_to_start(self.kind_for(task, job), queue, task)
 
     def remedy(self, queue: str = "", task: str = "") -> str:
-        """Return `worker_for` as a step of its own."""
+        """Return advice that can stand alone: the command, or a phrase such as "start your Celery worker"."""
         worker = self.worker_for(queue, task)
         return worker if worker == worker_to_start(WorkerKind.RELET, queue) else f"start {worker}"
 

@@ -7,7 +7,7 @@ middle of a deploy, or scaled to zero.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -62,9 +62,13 @@ def in_force(recorded: Sequence[WorkerRetention], now: int) -> list[WorkerRetent
     return current
 
 
-def longest(workers: Iterable[WorkerRetention]) -> Retention:
+def longest(workers: Sequence[WorkerRetention]) -> Retention:
     """Return the longest period of each kind."""
-    return Retention(*map(max, zip(*(row.retention.by_setting.values() for row in workers), strict=True)))
+    return Retention(
+        max((row.retention.finished_us for row in workers), default=0),
+        max((row.retention.dead_us for row in workers), default=0),
+        max((row.retention.audit_us for row in workers), default=0),
+    )
 
 
 def _replaces(new: WorkerRetention, old: WorkerRetention, ended_at: int) -> bool:

@@ -6,6 +6,8 @@ from collections.abc import Collection, Sequence
 from math import ceil
 from shlex import quote
 
+from msgspec.structs import replace
+
 from relet.formats.duration import format_us, to_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
@@ -31,8 +33,9 @@ GROWING_RATIO = 1.2
 CRITICAL_US = 2 * HOUR
 """How long jobs must have waited before a growing backlog is critical."""
 SLOWDOWN_FACTOR = 2
-SLOWDOWN_ADVICE = "find out what has slowed it, such as a database that more workers would overload"
+"""An alert mentions the run time if it has risen by this factor."""
 BASELINE_US = 7 * DAY
+"""The period before a backlog from which the earlier run time is taken."""
 MIN_BASELINE_RUNS = 10
 FULL_USE = 0.8
 """The average use from which a limit counts as used in full. Time between two jobs keeps that below 1."""
@@ -59,12 +62,10 @@ def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: S
     advice = f"start more workers: {snapshot.advice.worker_for(name)}"
     if queue.limit:
         advice = f"check its limit, of which it uses {queue.limit_use}: relet queues limit {quote(name)}; or {advice}"
-    if slowdown := _slowdown(snapshot, name, began_at):
-        what += f"; {slowdown}"
-        advice = f"{SLOWDOWN_ADVICE}; or else {advice}"
     since_at = began_at + max_wait_us
     page = page_of("queues", name)
-    yield Problem(Kind.BACKLOG, name, "critical", what, advice, since_at, page, tuple(causes), queue=name)
+    problem = Problem(Kind.BACKLOG, name, "critical", what, advice, since_at, page, tuple(causes), queue=name)
+    yield _with_slowdown(snapshot, problem, began_at)
 
 
 def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
@@ -108,11 +109,17 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
         severity = "critical"
         because = f"the backlog keeps growing ({snapshot.jobs_wait(queue.ready)})"
     what = f"jobs of {first.task} have waited in queue {name} for {format_us(now - first.ready_at)}, and {because}"
-    if slowdown := _slowdown(snapshot, name, began_at):
-        what += f"; {slowdown}"
-        advice = f"{SLOWDOWN_ADVICE}; or else {advice}"
     page = page_of("queues", name)
-    yield Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
+    problem = Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
+    yield _with_slowdown(snapshot, problem, began_at)
+
+
+def _with_slowdown(snapshot: Snapshot, backlog: Problem, began_at: int) -> Problem:
+    """Say if the queue's runs have become slower, because more workers could then make things worse."""
+    if not (slowdown := _slowdown(snapshot, backlog.queue, began_at)):
+        return backlog
+    advice = "find out what has slowed it, such as a database that more workers would overload"
+    return replace(backlog, what=f"{backlog.what}; {slowdown}", next=f"{advice}; or else {backlog.next}")
 
 
 def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:

@@ -47,14 +47,7 @@ def no_worker(snapshot: Snapshot) -> Problems:
     has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
     if snapshot.claiming or (seen_at is None and not has_work):
         return
-    remedies = [snapshot.advice.remedy(queue.name) for queue in waiting[:MAX_REMEDIES]]
-    one_worker_will_do = len(waiting) > 1 and all(
-        remedy == worker_to_start(WorkerKind.RELET, queue.name)
-        for remedy, queue in zip(remedies, waiting, strict=False)
-    )
-    remedy = (
-        worker_to_start(WorkerKind.RELET) if one_worker_will_do else "; ".join(remedies) or snapshot.advice.remedy()
-    )
+    remedy = _workers_to_start(snapshot, [queue.name for queue in waiting[:MAX_REMEDIES]])
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
     since_at = min(seen_at or ready_at or snapshot.facts.store_created_at, snapshot.now)
     yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers", quiet=True)
@@ -64,6 +57,14 @@ def no_worker(snapshot: Snapshot) -> Problems:
             what = f"no worker is running for queue {name}, in which jobs are due"
             page = page_of("queues", name)
             yield Problem(Kind.QUEUE_UNSERVED, name, "critical", what, remedy, due_at, page, (Kind.NO_WORKER,))
+
+
+def _workers_to_start(snapshot: Snapshot, queues: Sequence[str]) -> str:
+    """Return the advice for each of these queues, or one command if `relet worker` can serve them all."""
+    remedies = [snapshot.advice.remedy(queue) for queue in queues]
+    if len(queues) > 1 and remedies == [worker_to_start(WorkerKind.RELET, queue) for queue in queues]:
+        return worker_to_start(WorkerKind.RELET)
+    return "; ".join(remedies) or snapshot.advice.remedy()
 
 
 def lost_workers(snapshot: Snapshot) -> Problems:
