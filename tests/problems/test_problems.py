@@ -134,6 +134,20 @@ def test_related_problems_are_grouped_and_given_their_highest_severity(shop: Sho
     assert (problem.key, problem.severity, len(problem.effects)) == ("no_worker", "critical", 4)
 
 
+def test_missing_worker_is_reported_with_the_way_in_which_the_last_one_ended(shop: Shop):
+    shop.stop_worker()
+    shop.advance(MINUTE)
+    shop.stop_worker(shop.start_worker("deployed"))
+    (problem,) = shop.problems()
+    assert problem.what == "no worker is running; the last one, deployed, has shut down normally"
+
+    shop.advance(MINUTE)
+    shop.start_worker("killed", lease_us=SECOND)
+    shop.advance(MINUTE)
+    (problem,) = shop.problems()
+    assert (problem.what, problem.effects) == ("no worker is running", ("the lease of worker killed has lapsed",))
+
+
 def test_open_circuit_breaker_and_its_backlog_are_reported_as_one_problem(shop: Shop):
     incidents.breaker_opens(shop, "task:work")
     shop.add()

@@ -50,13 +50,23 @@ def no_worker(snapshot: Snapshot) -> Problems:
     remedy = _workers_to_start(snapshot, [queue.name for queue in waiting[:MAX_REMEDIES]])
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
     since_at = min(seen_at or ready_at or snapshot.facts.store_created_at, snapshot.now)
-    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers", quiet=True)
+    yield Problem(Kind.NO_WORKER, "", "warning", _describe_absence(snapshot), remedy, since_at, "/workers", quiet=True)
     reported = {queue.name for queue in snapshot.queues if queue.ready or queue.paused_at}
     for name, due_at in snapshot.store.insights.unreleased_jobs(snapshot.cap).items():
         if name not in reported and not snapshot.is_recent(due_at):
             what = f"no worker is running for queue {name}, in which jobs are due"
             page = page_of("queues", name)
             yield Problem(Kind.QUEUE_UNSERVED, name, "critical", what, remedy, due_at, page, (Kind.NO_WORKER,))
+
+
+def _describe_absence(snapshot: Snapshot) -> str:
+    """Say that no worker is running, and whether the last one has just shut down. A death is a problem of its own."""
+    last = max(
+        (*snapshot.workers, *snapshot.ended_workers), key=lambda one: one.ended_at or one.renewed_at, default=None
+    )
+    if last is not None and last.end_cause in CLEAN_EXITS:
+        return f"no worker is running; the last one, {last.name}, has shut down normally"
+    return "no worker is running"
 
 
 def _workers_to_start(snapshot: Snapshot, queues: Sequence[str]) -> str:
