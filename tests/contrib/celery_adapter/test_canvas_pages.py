@@ -5,7 +5,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from celery import chord, group
+from celery import VERSION, chord, group
 from starlette.testclient import TestClient
 
 from relet.job.job import options_of
@@ -80,7 +80,8 @@ def test_id_of_a_large_failed_chord_leads_to_its_dead_member(shop):
 def test_pages_of_a_failed_chord_sum_it_up(shop, monkeypatch):
     add, total = shop.tasks.add, shop.tasks.total
     members = [add.s(1, 1), add.s(1, 1) | add.s(1), add.s(1, "one") | add.s(1), add.s(2, 2)]
-    chord(members, total.s() | add.s(1)).delay()
+    # When Celery 5.4 fails a body that is a chain, it raises an error of its own, which fails the last member too.
+    chord(members, total.s() | add.s(1) if VERSION >= (5, 5) else total.s()).delay()
     failed_chord = job_ids(shop)
     chord([add.s(1, 1), add.s(1, 1)], total.s()).delay()
     group(add.s(1, 1), add.s(1, "two")).delay()
