@@ -54,6 +54,13 @@ def test_no_command_advises_relet_worker_for_celery_tasks(cli: Cli, tmp_path: Pa
         assert not re.search(r"relet worker\b", result.out + result.err)
 
 
+def test_status_names_the_celery_worker_if_only_a_native_one_serves_its_queue(cli: Cli, tmp_path: Path):
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:
+        store.enqueue([NewJob(app.ids.job(), "proj.mail", "mail", options=Options(external_id="a-celery-id"))])
+        store.open_session(SessionInfo(app.ids.session(), "native", "host", 7, (), ("resize",), (), 1), LEASE_US)
+    assert "start your Celery worker for queue mail" in cli("status", "--url", app.url).out
+
+
 def test_short_name_finds_the_delayed_job_of_a_task_that_has_never_run(cli: Cli, tmp_path: Path):
     with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:
         job = app.enqueue_by_name("shop.remind", {}, delay="7d")

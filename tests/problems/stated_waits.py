@@ -3,8 +3,10 @@
 from functools import partial
 from typing import Any
 
-from relet.clock import MINUTE, SECOND
+from relet.clock import HOUR, MINUTE, SECOND
 from relet.maintain.declarations import declare
+from relet.rules.monitoring.run_stats import COLUMNS
+from relet.store.port.metrics import PendingStats
 from tests.problems.incidents import Repair
 from tests.problems.ordinary_week import backlog_changes, catch_up, keep, run_some
 from tests.problems.situations import BusyShop, Situation
@@ -51,6 +53,41 @@ def planned_pause_ends(shop: BusyShop, **pause: Any) -> None:
     shop.play(2, shop.work)
 
 
+def short_pauses_slow_a_queue(shop: BusyShop, minutes: int, **options: Any) -> Repair:
+    def pause_briefly() -> None:
+        shop.app.queues["default"].pause(until="10s")
+        shop.advance(10 * SECOND)
+
+    declare_queue(shop, **options)
+    keep(shop, minutes, 10, partial(shop.enqueue, 5), partial(run_some, shop, 1), pause_briefly)
+    return partial(catch_up, shop)
+
+
+def short_pause_follows_a_planned_one(shop: BusyShop) -> None:
+    declare_queue(shop, max_wait="10m")
+    shop.app.queues["default"].pause(until="2h")
+    shop.add()
+    shop.add("quote")
+    shop.advance(2 * HOUR)
+    shop.finish(shop.begin("quote"))  # It pauses the queue for 90 seconds.
+    shop.broken.clear()
+    shop.check_alerts(4)
+    shop.play(2, shop.work)
+
+
+def resets_run_much_longer(shop: BusyShop) -> Repair:
+    def record_runs(count: int, seconds: int) -> None:
+        row = dict.fromkeys(COLUMNS, 0) | {"run_us": count * seconds * SECOND, "run_13": count}
+        shop.store.add_run_stats(PendingStats({("default", "work"): [row[column] for column in COLUMNS]}, {}))
+
+    declare_queue(shop, max_wait="1m")
+    record_runs(1_000, 1)
+    shop.advance(10 * MINUTE)
+    shop.enqueue(20)
+    keep(shop, 3, 1, partial(run_some, shop, 1), partial(record_runs, 1, 60))
+    return partial(catch_up, shop)
+
+
 def exports_wait_behind_other_queues(shop: BusyShop) -> None:
     declare_queue(shop, "exports", max_wait="1d")
     shop.add(queue="exports")
@@ -91,6 +128,7 @@ HARMLESS = {
     "a short wait within the max_wait": Situation(partial(resets_are_slow, minutes=2)),
     "a pause with a reason outlasts the max_wait": Situation(partial(planned_pause_ends, reason="migration")),
     "a pause with an end outlasts the max_wait": Situation(partial(planned_pause_ends, until="1h")),
+    "a short pause follows a planned one": Situation(short_pause_follows_a_planned_one),
     "exports wait behind other queues": Situation(exports_wait_behind_other_queues),
 }
 SOON_HARMFUL = {
@@ -101,5 +139,13 @@ SOON_HARMFUL = {
 }
 """These alert before `alert_after` has passed."""
 HARMFUL = SOON_HARMFUL | {
+    "a max_wait and slower runs": Situation(resets_run_much_longer, "critical", "now takes 30s, against 1s"),
+    "a max_wait and short pauses": Situation(
+        partial(short_pauses_slow_a_queue, minutes=60, max_wait="30m"), "critical", "max_wait is 30m"
+    ),
+    "a backlog and short pauses": Situation(
+        partial(short_pauses_slow_a_queue, minutes=110), "warning", "not shrinking"
+    ),
     "calls stay below their rate": Situation(partial(calls_fall_behind, rate="40/hour"), "warning", "not shrinking"),
 }
+ALSO_ON_POSTGRES = ("jobs wait past the max_wait", "a max_wait and short pauses", "a short pause follows a planned one")

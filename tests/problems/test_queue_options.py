@@ -64,12 +64,15 @@ def test_invalid_max_wait_changes_nothing(shop: Shop, max_wait):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["file"])
-def test_command_sets_the_max_wait_and_the_page_shows_and_removes_it(shop: Shop):
+def test_command_sets_the_max_wait_and_the_page_shows_and_removes_it(shop: Shop, capsys):
     assert main(["queues", "limit", "mail", "--max-wait", "5m", "--url", shop.bed.url]) == 0
+    assert "5m" in capsys.readouterr().out
     with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
         assert 'relet_queue_max_wait_seconds{queue="mail"} 300.0' in site.get("/metrics").text
         page = site.get("/admin/workers/queues/mail").text
         assert "<dt>Max wait</dt><dd>5m</dd>" in page
+        (form_of_max_wait,) = (form for form in page.split("<form") if 'name="max_wait"' in form)
+        assert 'name="concurrency"' not in form_of_max_wait, "setting one must leave the other to the code"
         csrf = re.findall(r'name="csrf" value="(.*?)"', page)[0]
         form = {"csrf": csrf, "name": "mail", "filled": "max_wait", "max_wait": ""}
         site.post("/admin/workers/do/queues.limit", data=form)

@@ -7,6 +7,7 @@ from contextlib import closing
 from datetime import timedelta
 from functools import partial
 
+import psycopg
 import pytest
 from starlette.testclient import TestClient
 
@@ -33,7 +34,7 @@ from tests.support.receiver import Receiver, status
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
 SITUATIONS |= stated_waits.HARMLESS | stated_waits.HARMFUL
-POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES, "jobs wait past the max_wait")
+POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES, *stated_waits.ALSO_ON_POSTGRES)
 
 
 @pytest.fixture
@@ -299,6 +300,33 @@ def test_store_that_refuses_writes_alerts_the_channels(shop: BusyShop, pager: Re
 
 
 @sqlite_only
+@pytest.mark.slow
+def test_postgres_that_updates_rows_but_cannot_grow_a_file_alerts_the_channels(shop: BusyShop, migrated_pg_url: str):
+    """A limit on temporary files stands in for the full disk. A server that forbids them altogether is healthy."""
+    with Receiver(status(200)) as pager, psycopg.connect(migrated_pg_url, autocommit=True) as admin:
+        with closing(App(settings=shop.app.settings.override({"url": migrated_pg_url}))) as app:
+            app.alerts.add("slack", pager.url)
+        watch = StoreWatch(lambda: open_store(migrated_pg_url), shop.app.settings, shop.clock, silent)
+        for limit, minutes, sent in (("0", 7, 0), ("8kB", 8, 1), ("-1", 3, 2)):
+            admin.execute(f"alter database \"{admin.info.dbname}\" set temp_file_limit = '{limit}'")
+            for _ in range(minutes):
+                shop.advance(MINUTE)
+                watch.check()
+            assert len(pager.received) == sent
+        assert "cannot write to the store" in str(bodies(pager)[0])
+
+
+@sqlite_only
+def test_problem_that_harms_many_jobs_comes_before_smaller_ones_of_other_kinds(shop: BusyShop):
+    shop.app.queues["default"].limit(max_wait="1m")
+    shop.add("removed", queue="old")
+    shop.advance(3 * 24 * HOUR)
+    shop.enqueue(20)
+    shop.advance(2 * MINUTE)
+    assert [one.kind for one in shop.problems() if one.severity == "critical"] == ["backlog", "no_capable_worker"]
+
+
+@sqlite_only
 def test_current_failures_come_before_old_ones_and_the_most_frequent_first(shop: BusyShop):
     shop.enqueue(1, "charge", "old")
     shop.work()
@@ -319,6 +347,8 @@ def test_failing_worker_is_named_only_if_the_same_task_succeeds_elsewhere(shop: 
     shop.advance(6 * MINUTE)
     shop.enqueue(1, "charge")
     shop.enqueue(5, task, *[""] * is_named)
+    shop.work()
+    shop.enqueue(60, "export")  # These hide the task from the newest jobs.
     shop.work()
     (problem,) = (one for one in shop.problems() if one.kind == "worker_failing")
     assert problem.alert == ("warning" if is_named else None)

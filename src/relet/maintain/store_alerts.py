@@ -15,13 +15,15 @@ from relet.outbound.alert_messages import Source
 from relet.outbound.alerts import AlertSender, can_send
 from relet.records.output import safe_text
 from relet.rules.monitoring.alerts import Alert, AlertState
-from relet.runtime.clock import SECOND, Clock, Ids
+from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.port.alerts import AlertChannelRow
 from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
+SPACE_INTERVAL_US = MINUTE
+"""How often free space is checked. That writes a temporary file on PostgreSQL, which the server may log."""
 KEY = "store_unreachable"
 
 
@@ -36,6 +38,7 @@ class StoreWatch:
         self._senders: dict[str, AlertSender] = {}
         self._states: dict[str, AlertState] = {}
         self._failing_since: int | None = None
+        self._space_check_at = 0
 
     def run(self, stopped: Event) -> None:
         """Check the store at intervals until `stopped` is set."""
@@ -69,6 +72,9 @@ class StoreWatch:
                 # A channel stays due while no process can write. Holding it for no time tests that, and leaves it due.
                 if due := next((channel for channel in channels if channel.is_due), None):
                     store.claim_alert_channel(due.name, Ids(self._clock).session(), 0)
+                if self._senders and self._clock.steady() >= self._space_check_at:
+                    store.check_free_space()
+                    self._space_check_at = self._clock.steady() + SPACE_INTERVAL_US
         except StoreError as error:
             since_at = self._failing_since = min(now, self._failing_since or now)
             if now - since_at >= self._settings.alert_after_us:

@@ -273,7 +273,8 @@ def _print_queues(host: CommandHost, out: Output, names: list[str], **extra_fiel
     """Print the current state of the named queues, with a count for each state of an unfinished job."""
     by_title = {column.title: column for column in columns(0)}
     by_title["waiting"] = Column("waiting", lambda queue: format_count(queue.waiting), right=True)
-    brief = [by_title[title] for title in ("queue", "state", "ready", "running", "scheduled", "waiting", "limit")]
+    titles = ("queue", "state", "ready", "running", "scheduled", "waiting", "max wait", "limit")
+    brief = [by_title[title] for title in titles]
     out.records(
         "queues", [queue for queue in host.perform(queues.ls).queues if queue.name in names], brief, **extra_fields
     )

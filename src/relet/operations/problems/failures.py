@@ -180,7 +180,7 @@ def expiring_jobs(snapshot: Snapshot) -> Problems:
             severity = "critical" if critical else "warning"
             page = f"/jobs?{urlencode({'q': f'task:{task} state:cancelled'})}"
             problem = Problem(Kind.JOBS_FAILING, f"{task}/expired", severity, what, advice, loss.since_at, page)
-            yield replace(problem, advisory=True, count=loss.jobs, recent_failures=loss.jobs)
+            yield replace(problem, advisory=True, count=loss.jobs, harmed_jobs=loss.jobs)
 
 
 def _problem(snapshot: Snapshot, group: FailureGroup, outage: str, failed: Sequence[FailedJob]) -> Problem:
@@ -191,7 +191,7 @@ def _problem(snapshot: Snapshot, group: FailureGroup, outage: str, failed: Seque
     causes = tuple(_failed_undos_of(snapshot, group))
     problem = Problem(Kind.JOBS_FAILING, group.subject, "warning", what, advice, since_at, page, causes)
     recent = sum(snapshot.now - job.failed_at < HOUR for job in (*group.dead, *group.retrying))
-    return replace(problem, advisory=True, count=len(group.dead), recent_failures=recent)
+    return replace(problem, advisory=True, count=len(group.dead), harmed_jobs=recent)
 
 
 def _failed_undos_of(snapshot: Snapshot, group: FailureGroup) -> Iterator[str]:
@@ -245,4 +245,4 @@ def dead_letters(snapshot: Snapshot) -> Problems:
         what = f"{snapshot.count(count, 'dead letter')} to review"
         quiet = oldest_at > snapshot.facts.old_dead_until
         problem = Problem(Kind.DEAD_LETTERS, "", severity, what, "relet dead ls", oldest_at, "/dead", quiet=quiet)
-        yield replace(problem, recent_failures=0)  # The current ones are listed by cause.
+        yield replace(problem, harmed_jobs=0)  # The current ones are listed by cause.

@@ -69,6 +69,10 @@ SUMMARY = "*"
 """The subject of that entry."""
 MAX_EFFECTS = 5
 _POSITIONS = {kind: position for position, kind in enumerate(Kind)}
+MANY_JOBS = 10
+"""Problems that harm this many jobs are sorted by that number, whatever their kind."""
+_MANY_JOBS_POSITION = _POSITIONS[Kind.UNDO_FAILED]
+"""They follow only the problems of the whole system, such as a missing worker."""
 
 
 def find_problems(snapshot: Snapshot) -> list[Problem]:
@@ -129,9 +133,10 @@ def describe_problem(problem: Problem) -> ProblemInfo:
 
 def _urgency(problem: Problem) -> tuple[int, bool, int, int, int, str]:
     """Put the largest current harm first. Failures that have ended come after everything else of their severity."""
-    is_over = problem.recent_failures == 0
-    size = problem.recent_failures or 0
-    return RANKS[problem.severity], is_over, _POSITIONS[problem.kind], -size, problem.since_at, problem.subject
+    is_over = problem.harmed_jobs == 0
+    size = problem.harmed_jobs or 0
+    position = _MANY_JOBS_POSITION if size >= MANY_JOBS else _POSITIONS[problem.kind]
+    return RANKS[problem.severity], is_over, position, -size, problem.since_at, problem.subject
 
 
 def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:

@@ -14,7 +14,7 @@ from relet.store.port.alerts import SilenceRow
 
 
 class Kind(StrEnum):
-    """A kind of problem. Problems of equal severity are listed in this order.
+    """A kind of problem. Problems of equal severity are listed in this order, unless they harm many jobs.
 
     The values appear in JSON, in metrics and in the keys of alerts, so they must not be renamed.
     """
@@ -98,8 +98,8 @@ class Problem(msgspec.Struct, frozen=True):
     """Whether `relet doctor` shows this problem as a note while it is a warning, so that `--strict` passes."""
     count: int = 0
     """The number of failed jobs, if the alert should be sent again when that has grown tenfold."""
-    recent_failures: int | None = None
-    """The number of jobs that have failed in the last hour, if the problem is about failed jobs."""
+    harmed_jobs: int | None = None
+    """The number of jobs that wait, or that have failed in the last hour, if the problem is about such jobs."""
     alerted_with: str = ""
     """The key of another listed problem whose alert covers this one too, such as the failure that opened a breaker."""
     alert_severity: Severity | None = None

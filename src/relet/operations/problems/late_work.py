@@ -44,7 +44,7 @@ FULL_USE = 0.8
 def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problems:
     """Report a queue whose oldest job, which became ready at `ready_at`, has waited longer than its `max_wait`.
 
-    After a pause, the workers get that time once more, so that the end of a planned pause pages nobody.
+    After a long pause, the workers get that time once more, so that the end of a planned pause pages nobody.
     """
     if queue.max_wait is None or (queue.paused_at and (queue.pause_reason or queue.paused_until)):
         return
@@ -128,7 +128,7 @@ def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:
     def runs_since(at: int) -> dict[str, DurationHistogram]:
         return {row.task: row.figure.run for row in snapshot.store.insights.run_stats_totals(at, queue)}
 
-    recent = runs_since(snapshot.now - LATE_US)
+    recent = runs_since(max(began_at, snapshot.now - LATE_US))
     if not recent:
         return ""
     task = max(recent, key=lambda name: recent[name].total_us)

@@ -24,6 +24,7 @@ from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.severity import Severity
 from relet.rules.webhooks import webhook
+from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 from relet.store.port.problems import ReadyJob
 
 _BUDGETS = "relet budgets ls"
@@ -49,7 +50,7 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
             continue
         else:
             cause = _unserved(snapshot, queue, ready_at)
-        yield cause
+        yield replace(cause, harmed_jobs=queue.ready or None)
         if ready_at is not None:
             yield from past_max_wait(snapshot, queue, ready_at, [cause.key])
     for position, (ready_at, name, queue) in enumerate(sorted(served)):
@@ -83,7 +84,7 @@ def _served(snapshot: Snapshot, queue: QueueInfo, ready_at: int, head: Sequence[
     elif head and all(problem.quiet for problem in backlog):
         unrunnable = {job.task for job in set(head).difference(runnable)}
         backlog = list(late_work(snapshot, queue, oldest_at, unrunnable)) or backlog
-    yield from backlog
+    yield from (replace(problem, harmed_jobs=queue.ready or None) for problem in backlog)
 
 
 def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
@@ -281,8 +282,11 @@ def _unrunnable(snapshot: Snapshot, queue: QueueInfo, jobs: Sequence[ReadyJob]) 
     is_restarting = any(
         worker.can_run(task, queue.name, needs) and snapshot.is_recent(at) for at, worker in snapshot.departures
     )
-    problem = Problem(kind, subject, severity, what, f"relet why {first}", since_at, f"/jobs/{first}", causes)
-    return replace(problem, queue=queue.name, quiet=is_restarting or snapshot.is_recent(since_at))
+    advice = f"relet why {first}"
+    if not with_task and snapshot.advice.kind_for(task, snapshot.store.insights.job(jobs[0].id)) is WorkerKind.CELERY:
+        advice = f"start {worker_to_start(WorkerKind.CELERY, queue.name)}, unless the task was removed; see: {advice}"
+    problem = Problem(kind, subject, severity, what, advice, since_at, f"/jobs/{first}", causes, queue=queue.name)
+    return replace(problem, harmed_jobs=len(jobs), quiet=is_restarting or snapshot.is_recent(since_at))
 
 
 def _dormant_routines_of(snapshot: Snapshot, task: str, queue: str) -> tuple[str, ...]:

@@ -62,7 +62,7 @@ def stopped_beats(snapshot: Snapshot) -> Problems:
                 f"Celery's Beat of {name} has stopped or hangs, so its periodic tasks are not sent; "
                 f"last seen {format_us(snapshot.now - seen_at)} ago"
             )
-            advice = f"restart `celery beat`; or, if you have retired it: relet alerts forget-beat {quote(name)}"
+            advice = f"restart Celery's Beat; or, if you have retired it: relet alerts forget-beat {quote(name)}"
             yield Problem(Kind.BEAT_STOPPED, name, "critical", what, advice, seen_at, "/workers", (Kind.NO_WORKER,))
 
 

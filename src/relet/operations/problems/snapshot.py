@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from relet.job.state import State
 from relet.operations.problems.failure_groups import FailureGroups
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
@@ -24,13 +25,15 @@ from relet.runtime.clock import MINUTE
 from relet.runtime.forksafe import cached_property
 from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.problems import ProblemFacts, RunningJob
-from relet.store.port.rows import BreakerRow, SessionRow
+from relet.store.port.rows import BreakerRow, JobFilter, JobRow, SessionRow
 from relet.store.port.store import Store
 
 LOST_WORKER_US = 15 * MINUTE
 """How long a worker's death stays on the list of problems."""
 MAX_SCHEDULES = 200
 MAX_RUNS = 5_000
+MAX_SEARCHED_TASKS = 3
+MAX_SEARCHED_JOBS = 5_000
 
 
 class Snapshot(msgspec.Struct, dict=True):
@@ -87,6 +90,16 @@ class Snapshot(msgspec.Struct, dict=True):
         retried = Counter(job.task for job in self.facts.retrying if not self.is_recent(job.first_failed_at))
         tasks = (task for task in self.facts.losing_tasks if retried[task] >= CRITICAL_JOBS)
         return {task: loss for task in tasks if (loss := lasting_errors(self.outcomes(task), self.alert_after_us))}
+
+    @cached_property
+    def recent_successes(self) -> list[JobRow]:
+        """The newest succeeded jobs, and those of the tasks that fail most, which other tasks' jobs may outnumber."""
+        insights = self.store.insights
+        succeeding = {row.task for row in self.facts.activity if row.succeeded_at}
+        tasks = [task for task in self.facts.losing_tasks if task in succeeding][:MAX_SEARCHED_TASKS]
+        least = insights.window(None, MAX_SEARCHED_JOBS, State.SUCCEEDED)
+        searches = (JobFilter(state=State.SUCCEEDED, task=task, least=least) for task in (None, *tasks))
+        return list({job.id: job for search in searches for job in insights.jobs(search)}.values())
 
     @cached_property
     def endless_tasks(self) -> set[str]:

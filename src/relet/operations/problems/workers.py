@@ -10,7 +10,6 @@ from shlex import quote
 from msgspec.structs import replace
 
 from relet.formats.duration import format_us
-from relet.job.state import State
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
@@ -22,7 +21,6 @@ from relet.rules.monitoring.uptime import CLEAN_EXITS
 from relet.rules.webhooks import webhook
 from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 from relet.runtime.clock import SECOND
-from relet.store.port.rows import JobFilter
 
 MAX_REMEDIES = 5
 """The maximum number of queues for which a problem report suggests a command to start a worker."""
@@ -185,8 +183,13 @@ def failing_workers(snapshot: Snapshot) -> Problems:
 def _tasks_succeeding_only_elsewhere(snapshot: Snapshot, worker: LiveWorker, since_at: int) -> list[str]:
     """Return the tasks that have failed since a time, and since then have succeeded only on healthy workers."""
     healthy = {other.name for other in snapshot.claiming if f"worker:{other.name}" not in snapshot.facts.failing}
-    newest = snapshot.store.insights.jobs(JobFilter(state=State.SUCCEEDED)) if healthy else []
-    successes = [job for job in newest if (job.ended_at or 0) >= since_at and worker.can_run(job.task, job.queue, ())]
+    if not healthy:
+        return []
+    successes = [
+        job
+        for job in snapshot.recent_successes
+        if (job.ended_at or 0) >= since_at and worker.can_run(job.task, job.queue, ())
+    ]
     failed = {job.task for job in (*snapshot.facts.dead, *snapshot.facts.retrying) if job.failed_at >= since_at}
     failed |= {job.task for job in successes if job.attempt}
     elsewhere = Counter(job.task for job in successes if job.worker in healthy)

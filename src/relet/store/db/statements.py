@@ -55,6 +55,7 @@ SHARED_BLOCKS = (
     "inbox_has_rows",
     "inbox_open_values",
     "alert_check_at",
+    "long_pause_end",
     "is_uncounted_field",
 )
 """The names of the SQL fragments that other statements include."""

@@ -84,6 +84,10 @@ class AlertPort(Protocol):
         """
         ...
 
+    def check_free_space(self) -> None:
+        """Raise StoreFull if the database's disk is full, in an engine that can then still update its rows."""
+        ...
+
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
         """Save the state of an alert channel, such as email, and schedule the next check for alerts to send.
 

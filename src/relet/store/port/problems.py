@@ -187,7 +187,10 @@ class ProblemInsights(Protocol):
         ...
 
     def queue_resumed_at(self, queue: str) -> int:
-        """Return when the last pause of a queue that is not paused ended, or 0 if that is unknown."""
+        """Return when a queue's last long pause ended, or 0 if that is unknown.
+
+        A pause is long if it has lasted half of the queue's `max_wait`, or half an hour if the queue has none.
+        """
         ...
 
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:

@@ -117,6 +117,11 @@ class PostgresStore(RelationalStore):
             self._notifier.close()
             self._notifier = None
 
+    def check_free_space(self) -> None:
+        with self._db.write() as tx:
+            tx.all("space_limit_memory")
+            tx.all("space_write_file")
+
     def interrupt(self) -> None:
         if (wire := self._db.connected) is not None:
             wire.connection.cancel_in_background()

@@ -50,6 +50,9 @@ class AlertMethods(StoreMethods):
             rows = tx.all("alert_channel_claim", channel=name, token=token, hold_us=hold_us, max_delay_us=MAX_DELAY_US)
         return msgspec.json.decode(rows[0][0], type=AlertState) if rows else None
 
+    def check_free_space(self) -> None:
+        """Do nothing, because SQLite appends every change to its log, and so fails at any write."""
+
     @retry_transient
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
         text = msgspec.json.encode(state).decode()

@@ -76,7 +76,7 @@ insert into relet.queue (name, paused_at, paused_by, pause_reason, resume_at)
 values (:queue, relet.now_us(), :by, :reason, :until_at)
 on conflict (name) do update
 set paused_at = excluded.paused_at, paused_by = excluded.paused_by,
-    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at
+    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at, resumed_at = relet.long_pause_end()
 where relet.queue.paused_at is null or relet.queue.resume_at < excluded.resume_at;
 
 -- name: budget_close_queue

@@ -92,13 +92,22 @@ from (select job_id, epoch, attempt from relet.waiting union all select job_id, 
       select job_id, epoch, attempt from relet.ready) p
 where p.job_id = :job_id;
 
+-- name: long_pause_end
+-- When a queue's last long pause ended, if its present pause ends now. Alerts count a job's wait from then. A pause is
+-- long from half of `max_wait` on, or else of an hour. Short ones, as after a rate limit, would hide a backlog for ever.
+(select case when 2 * (p.ended_at - relet.queue.paused_at)
+                  >= coalesce(nullif(coalesce(relet.queue.max_wait_us, relet.queue.declared_max_wait_us), 0), 3600000000)
+        then p.ended_at else relet.queue.resumed_at end
+ from (select case when relet.queue.resume_at between 1 and relet.now_us() then relet.queue.resume_at
+              else relet.now_us() end as ended_at) p)
+
 -- name: queue_pause
 -- Pause a queue. The latest call overwrites who paused it, since when and until when.
 insert into relet.queue (name, paused_at, paused_by, pause_reason, resume_at)
 values (:queue, relet.now_us(), :by, :reason, :resume_at)
 on conflict (name) do update
 set paused_at = excluded.paused_at, paused_by = excluded.paused_by,
-    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at;
+    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at, resumed_at = relet.long_pause_end();
 
 -- name: queue_close
 insert into relet.queue (name, closed_at, closed_by, close_reason)
@@ -133,14 +142,14 @@ update relet.queue set resume_at = 0 where name = :queue and paused_at is not nu
 
 -- name: queue_clear_expired_pause
 -- Clear the pause that `queue_expire_pause` has ended, unless another pause has replaced it.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.now_us()
+update relet.queue
+set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.long_pause_end()
 where name = :queue and resume_at = 0;
 
 -- name: queue_resume
 -- End both the pause and the closure of a queue.
 update relet.queue
-set paused_at = null, paused_by = null, pause_reason = null, resume_at = null,
-    resumed_at = case when paused_at is null then resumed_at else relet.now_us() end,
+set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.long_pause_end(),
     closed_at = null, closed_by = null, close_reason = null, reopen_at = null
 where name = :queue and (paused_at is not null or closed_at is not null);
 

@@ -33,7 +33,8 @@ select q.name from relet.queue q where q.resume_at <= relet.now_us() or q.reopen
 
 -- name: isolated_resume
 -- Do the same as `resume_due` for one queue.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.now_us()
+update relet.queue
+set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.long_pause_end()
 where name = :queue and resume_at <= relet.now_us();
 
 -- name: isolated_reopen

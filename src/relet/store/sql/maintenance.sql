@@ -39,7 +39,8 @@ select min(n.at) from (
 
 -- name: resume_due
 -- Resume the queues whose pause has expired.
-update relet.queue set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.now_us()
+update relet.queue
+set paused_at = null, paused_by = null, pause_reason = null, resume_at = null, resumed_at = relet.long_pause_end()
 where resume_at is not null and resume_at <= relet.now_us()
 returning name;
 

@@ -258,8 +258,9 @@ group by d.queue;
 -- The next statements examine one queue whose jobs have waited for long. A lane is the ready jobs of one priority.
 
 -- name: problem_queue_resumed
--- Return when a queue's last pause ended, also if maintenance has not cleared that pause yet.
-select coalesce(nullif(q.resume_at, 0), q.resumed_at, 0) from relet.queue q where q.name = :queue;
+-- Return when a queue's last long pause ended, also if maintenance has not cleared that pause yet.
+select coalesce(case when resume_at <= relet.now_us() then relet.long_pause_end() else resumed_at end, 0)
+from relet.queue where name = :queue;
 
 -- name: problem_lanes
 -- Return the ranks of a queue's ready jobs, the lowest priority first (one primary key probe for each).

@@ -117,5 +117,5 @@ where j.id = :job_id and (
     or exists (select 1 from relet.finished f where f.job_id = :job_id and f.session_id = :session_id and f.epoch = :epoch))
 on conflict (name) do update
 set paused_at = excluded.paused_at, paused_by = excluded.paused_by,
-    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at
+    pause_reason = excluded.pause_reason, resume_at = excluded.resume_at, resumed_at = relet.long_pause_end()
 where relet.queue.paused_at is null or relet.queue.resume_at < excluded.resume_at;

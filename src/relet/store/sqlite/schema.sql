@@ -242,7 +242,7 @@ create table relet_queue (
     close_reason text,
     fair integer not null default 0,    -- 1 if positions are assigned by fair sharing.
     reopen_at integer,                  -- Null if the queue stays closed until an operator opens it.
-    resumed_at integer,                 -- When the last pause ended.
+    resumed_at integer,                 -- When the last long pause ended.
     max_wait_us integer,                -- How long jobs may wait, as set by an operator. 0 if removed.
     declared_max_wait_us integer,       -- The value from code, which applies while `max_wait_us` is null.
     counts_calls integer not null default 0 -- 1 if the queue's limits count the calls of chunk tasks.

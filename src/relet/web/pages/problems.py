@@ -66,13 +66,20 @@ def _topic(problem: Problem, snapshot: Snapshot, listed: Collection[str]) -> str
 
 
 def problems_panel(section: str) -> Callable[[PageRequest], PageData]:
-    """Return the loader of a panel with the problems that link to the current page of a section, such as "queues"."""
+    """Return the loader of a panel with the problems that link to the current page of a section, such as "queues".
+
+    The section's list also shows the warnings of its items.
+    """
 
     def load(request: PageRequest) -> PageData:
         name = request.path_params.get("name")
         page = page_of(section, name) if name else f"/{section}"
         problems = request.cached(_find) if request.may("status.show") else []
-        own = [problem for problem in problems if any(one.page == page for one in (problem, *problem.effects))]
+
+        def belongs(problem: Problem) -> bool:
+            return problem.page == page or (problem.page.startswith(f"{page}/") and problem.severity != "info")
+
+        own = [problem for problem in problems if any(map(belongs, (problem, *problem.effects)))]
         return {"problems": [_item(problem, page) for problem in limit_each_kind(own)]}
 
     return load

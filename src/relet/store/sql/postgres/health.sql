@@ -35,3 +35,13 @@ order by 1;
 -- name: engine_is_replicated
 -- Return whether logical replication publishes the jobs of this database, or writes them.
 select relet.is_replicated();
+
+-- On a full disk, an update of a row usually succeeds, and so does a row that fits into space which vacuum has freed. A
+-- temporary file always needs new space, and leaves nothing behind.
+
+-- name: space_limit_memory
+select set_config('work_mem', '64kB', true);
+
+-- name: space_write_file
+-- Produce more rows than fit into that memory, unless temporary files are forbidden.
+select count(*) from generate_series(1, 5000) where current_setting('temp_file_limit') <> '0';
