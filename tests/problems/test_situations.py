@@ -353,3 +353,6 @@ def test_failing_worker_is_named_only_if_the_same_task_succeeds_elsewhere(shop: 
     (problem,) = (one for one in shop.problems() if one.kind == "worker_failing")
     assert problem.alert == ("warning" if is_named else None)
     assert problem.next.startswith("relet workers drain broken") == is_named
+    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+        page = site.get("/admin/workers/workers").text
+    assert ("<code>relet workers drain broken</code>; then compare" in page) == is_named

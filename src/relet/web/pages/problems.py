@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 
 from msgspec.structs import replace
@@ -16,6 +17,8 @@ from relet.web.pages.page import PageData, PageRequest
 
 MAX_FLOW_DEPTH = 5
 """How many levels of child flows are followed to find the job that failed first."""
+_COMMAND = re.compile(r"(\brelet (?:'[^']*'|[^;,]|,(?! ))*)")
+"""A command within advice. It ends where the sentence goes on."""
 
 
 def load_queues(request: PageRequest) -> list[QueueInfo]:
@@ -107,12 +110,10 @@ def _find(request: PageRequest) -> list[Problem]:
 
 def _item(problem: Problem, page: str = "") -> PageData:
     info = describe_problem(problem)
-    advice, program, arguments = info.next.partition("relet ")
     return {
         "info": info,
         "fix": problem.fix,
-        "advice": advice,
-        "command": program + arguments,
+        "advice": _COMMAND.split(info.next),  # Prose and commands alternate.
         "is_here": problem.page == page,
         "is_summary": problem.subject == SUMMARY,
         "related": [],
