@@ -292,7 +292,7 @@ def test_burst_worker_prints_a_summary_and_exits_with_status_1_if_a_job_failed_p
 def test_burst_worker_exits_with_status_75_when_a_signal_interrupts_it(project: Project) -> None:
     project.run("migrate")
     project.run("enqueue", "slow", "60")
-    worker = project.start("worker", "--burst", "--grace", "100ms")
+    worker = project.start("worker", "--burst", "--grace", "100ms", ready=False)  # A job can start before "is ready".
     read_until(worker, "slow started")
     worker.terminate()
     assert ended(worker)[0] == 75

@@ -226,6 +226,7 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
         "/queues/email",
         "queue:queues.limit queue:queues.share queue:queues.unlimit queue:queues.pause queue:queues.resume",
     ),
+    ("/queues/email", "queue:queues.limit#2"),
     ("/queues/email", "queue:queues.drain queue:queues.resume"),
     ("/queues", "queues_table:queues.pause queues_table:queues.resume"),
     (limit_key, "limit:limits.set limit:limits.pause limit:limits.resume"),
