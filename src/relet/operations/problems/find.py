@@ -72,7 +72,7 @@ _POSITIONS = {kind: position for position, kind in enumerate(Kind)}
 MANY_JOBS = 10
 """Problems that harm this many jobs are sorted by that number, whatever their kind."""
 _MANY_JOBS_POSITION = _POSITIONS[Kind.UNDO_FAILED]
-"""They follow only the problems of the whole system, such as a missing worker."""
+"""Where such problems are listed: directly after those of the whole system, such as a missing worker."""
 
 
 def find_problems(snapshot: Snapshot) -> list[Problem]:

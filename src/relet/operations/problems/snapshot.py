@@ -93,7 +93,7 @@ class Snapshot(msgspec.Struct, dict=True):
 
     @cached_property
     def recent_successes(self) -> list[JobRow]:
-        """The newest succeeded jobs, and those of the tasks that fail most, which other tasks' jobs may outnumber."""
+        """The newest succeeded jobs. The tasks that fail most are searched separately, because busier ones hide them."""
         insights = self.store.insights
         succeeding = {row.task for row in self.facts.activity if row.succeeded_at}
         tasks = [task for task in self.facts.losing_tasks if task in succeeding][:MAX_SEARCHED_TASKS]

@@ -93,8 +93,9 @@ from (select job_id, epoch, attempt from relet.waiting union all select job_id, 
 where p.job_id = :job_id;
 
 -- name: long_pause_end
--- When a queue's last long pause ended, if its present pause ends now. Alerts count a job's wait from then. A pause is
--- long from half of `max_wait` on, or else of an hour. Short ones, as after a rate limit, would hide a backlog for ever.
+-- The new value of `resumed_at` when a queue's pause ends or is replaced. Alerts count a job's wait from that time.
+-- It changes only if the pause has lasted half of `max_wait`, or half an hour in a queue without one. Otherwise frequent
+-- short pauses, as after a service's rate limit, would hide a late backlog for ever.
 (select case when 2 * (p.ended_at - relet.queue.paused_at)
                   >= coalesce(nullif(coalesce(relet.queue.max_wait_us, relet.queue.declared_max_wait_us), 0), 3600000000)
         then p.ended_at else relet.queue.resumed_at end
