@@ -11,7 +11,15 @@ from tests.support.programs import missing_program
 
 ROOT = Path(__file__).parents[2]
 
-RELEASES = {11: "216eb93c", 16: "f7ab320", 21: "2ea93a75", 33: "dd11c244", 38: "bab6b5c0", 43: "9e93aaeb"}
+RELEASES = {
+    11: "216eb93c",
+    16: "f7ab320",
+    21: "2ea93a75",
+    33: "dd11c244",
+    38: "bab6b5c0",
+    43: "9e93aaeb",
+    47: "c275b2a6",
+}
 """The released commits, by the version of their schema."""
 
 FIRST_WITH_RECEIPTS = 43

@@ -21,7 +21,7 @@ def describe(self, text):
 
 
 @pytest.mark.parametrize(
-    ("schema", "worker"), [(38, "relet"), (43, "relet"), pytest.param(43, "celery", marks=pytest.mark.smoke)]
+    ("schema", "worker"), [(38, "relet"), (47, "relet"), pytest.param(47, "celery", marks=pytest.mark.smoke)]
 )
 def test_earlier_worker_runs_the_jobs_of_this_version(tmp_path, schema, worker):
     before = sources_of(RELEASES[schema])
