@@ -6,6 +6,9 @@ import pytest
 
 from examples.mariadb import mariadb_server, new_database
 from relet import App
+from relet.app.tasks import atomic
+from relet.clock import SECOND
+from relet.store.external_tx import run_session
 from relet.testing import relet_test
 from tests.atomic.orms import ORMS
 from tests.support.programs import require_program
@@ -71,3 +74,12 @@ def t(app):
 @pytest.fixture
 def key():
     return urlsafe_b64encode(bytes(range(32))).decode()
+
+
+@pytest.fixture
+def quick_checks(monkeypatch):
+    """Let a new watcher look for silent connections four times a second."""
+    monkeypatch.setattr(run_session, "CHECK_US", SECOND // 4)
+    watcher = run_session.SessionWatcher()
+    for module in (atomic, run_session):
+        monkeypatch.setattr(module, "SESSION_WATCHER", watcher)

@@ -52,7 +52,9 @@ def django_settings(url):
 
 
 class Shop:
-    def __init__(self, app, url, *, creates_tables=True):
+    def __init__(self, app, url, *, creates_tables=True, **options):
+        """`options` are Django's settings for the database, or the arguments of SQLAlchemy's engine."""
+        self.options = options
         self.app = app
         self.url = url
         self.outside = create_engine(with_driver(url), poolclass=NullPool)
@@ -142,7 +144,7 @@ class DjangoShop(Shop):
         if not settings.configured:
             settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
             django.setup()
-        use_database(**django_settings(self.url))
+        use_database(**django_settings(self.url), **self.options)
         return DjangoDatabase(self.app)
 
     def execute(self, statement):
@@ -162,7 +164,7 @@ class SqlalchemyShop(Shop):
     scoped = None
 
     def _database(self):
-        self.engine = create_engine(with_driver(self.url))
+        self.engine = create_engine(with_driver(self.url), **self.options)
         self.sessions = sessionmaker(self.engine)
         self.scoped = self._scope()
         return Database(self.app, self.scoped or self.sessions)
@@ -194,7 +196,9 @@ class SqlalchemyShop(Shop):
 
 class AsyncShop(SqlalchemyShop):
     def _database(self):
-        self.engine = create_async_engine(with_driver(self.url, ASYNC_DRIVERS), poolclass=NullPool)
+        self.engine = create_async_engine(
+            with_driver(self.url, ASYNC_DRIVERS), **self.options or {"poolclass": NullPool}
+        )
         self.sessions = async_sessionmaker(self.engine)
         self.scoped = self._scope()
         return Database(self.app, self.scoped or self.sessions)

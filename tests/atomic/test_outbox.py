@@ -1,6 +1,9 @@
 """A job or an event in the application's transaction exists if and only if that commits, with a separate store."""
 
+import subprocess
+import sys
 from contextlib import closing
+from pathlib import Path
 from uuid import uuid4
 
 import msgspec
@@ -16,7 +19,7 @@ from relet.store.port.flows import NewEvent
 from relet.store.port.outbox import OutboxEntry
 from relet.store.postgres.open import migrate_postgres
 from relet.work.burst import Burst
-from tests.atomic.orms import SqlalchemyShop
+from tests.atomic.orms import ORMS, SqlalchemyShop
 from tests.support.waiting import WAIT_SECONDS, until
 
 
@@ -358,3 +361,42 @@ def test_copy_of_the_outbox_is_warned_of_once_unless_a_worker_reads_it(orm, app,
         events = []
         with app.worker(emit=lambda event, **_: events.append(event)):
             until(lambda: "outbox.unread" in events)
+
+
+TRACED_POLLS = """
+import sys, psycopg, sentry_sdk
+from opentelemetry.sdk.trace import TracerProvider, export
+from relet import App
+from relet.store.external_tx.outbox import peek
+from tests.atomic.orms import ORMS
+
+class Printing(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        print(envelope.serialize())
+
+shop = ORMS[sys.argv[1]](App("sqlite:///:memory:"), sys.argv[2])
+shop.request(lambda: shop.enqueue(shop.ship))
+sentry_sdk.init(transport=Printing(), traces_sample_rate=1.0)
+provider = TracerProvider()
+provider.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter()))
+
+def traced(cursor, query, *args, execute=psycopg.Cursor.execute, **options):
+    with provider.get_tracer("driver").start_as_current_span(str(query)):
+        return execute(cursor, query, *args, **options)
+
+psycopg.Cursor.execute = traced
+with sentry_sdk.start_transaction(name="shop") if sentry_sdk.VERSION < "3" else sentry_sdk.start_span(name="shop"):
+    shop.request(lambda: shop.write("traced"))
+while not peek(shop.db, 0, 2**62, 1)[0]:
+    pass
+sentry_sdk.flush()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("orm", ORMS)
+def test_reads_of_the_outbox_are_not_traced(orm, database_url):
+    command = [sys.executable, "-c", TRACED_POLLS, orm, database_url]
+    sent = subprocess.run(command, capture_output=True, text=True, check=True, cwd=Path(__file__).parents[2]).stdout
+
+    assert ("insert into entry" in sent, "jobs_outbox" in sent) == (True, False)

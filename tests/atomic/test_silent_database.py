@@ -6,9 +6,8 @@ from contextlib import ExitStack, closing, contextmanager
 import psycopg
 import pytest
 
-from relet.app.tasks import atomic
 from relet.clock import SECOND
-from relet.store.external_tx import outbox, run_session
+from relet.store.external_tx import outbox
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.work import relay_thread
 from tests.atomic.orms import SqlalchemyShop
@@ -78,20 +77,14 @@ def test_connection_that_opens_late_is_still_used(one_shop, monkeypatch):
 
 
 def test_status_leaves_only_one_connection_waiting_for_the_outbox(app, pg_url, monkeypatch):
-    monkeypatch.setattr(outbox, "PEEK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(outbox, "PEEK_TIMEOUT_US", SECOND // 20)
     with closing(SqlalchemyShop(app, pg_url)), psycopg.connect(pg_url) as migration:
         migration.execute("lock table jobs_outbox")
         before = set(threading.enumerate())
         for _ in range(3):
             app.status()
 
-        assert [thread.name for thread in set(threading.enumerate()) - before].count("relet-outbox-count") == 1
-
-
-@pytest.fixture
-def quick_checks(monkeypatch):
-    monkeypatch.setattr(run_session, "CHECK_US", SECOND // 10)
-    monkeypatch.setattr(atomic, "SESSION_WATCHER", run_session.SessionWatcher())
+        assert [thread.name for thread in set(threading.enumerate()) - before].count("relet-database") == 1
 
 
 @pytest.mark.usefixtures("quick_checks")

@@ -11,10 +11,13 @@ from relet.introspection.sqlalchemy import (
     as_if_flushing,
     autobegin,
     binds_of,
+    drop_listeners,
     engine_isolation_level,
+    expire_pool,
     flask_engine,
     pool_limit,
     with_own_pool,
+    wrap_dialect_method,
 )
 
 
@@ -78,3 +81,44 @@ def test_flasks_engine_is_that_of_the_current_or_else_the_newest_application():
     with sites[0].app_context():
         assert flask_engine(extension).url.database == "first"
     assert flask_engine(extension).url.database == "second"
+
+
+def test_connection_without_listeners_hides_only_its_own_statements():
+    engine, seen = create_engine("sqlite://"), []
+    event.listen(engine, "before_cursor_execute", lambda _connection, _cursor, sql, *_: seen.append(sql))
+
+    with engine.connect() as connection:
+        drop_listeners(connection)
+        connection.exec_driver_sql("select 1")
+    with engine.connect() as connection:
+        connection.exec_driver_sql("select 2")
+    engine.dispose()
+
+    assert seen == ["select 2"]
+
+
+def test_expired_pool_replaces_idle_and_busy_connections_without_disturbing_them(tmp_path):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    with engine.connect() as busy:
+        with engine.connect() as idle:
+            old = {each.connection.driver_connection for each in (busy, idle)}
+        expire_pool(busy)
+        assert busy.exec_driver_sql("select 1").scalar() == 1
+
+    with engine.connect() as first, engine.connect() as second:
+        assert old.isdisjoint(each.connection.driver_connection for each in (first, second))
+    engine.dispose()
+
+
+def test_pool_connects_and_pings_through_the_dialect(tmp_path):
+    engine, calls = create_engine(f"sqlite:///{tmp_path}/shop.db", pool_pre_ping=True), []
+    for name in ("connect", "do_ping"):
+        wrap_dialect_method(
+            engine, name, lambda usual, *args, name=name, **kw: calls.append(name) or usual(*args, **kw)
+        )
+
+    for _ in range(2):
+        engine.connect().close()
+    engine.dispose()
+
+    assert calls == ["connect", "do_ping"]

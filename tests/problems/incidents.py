@@ -25,7 +25,7 @@ from relet.settings import Settings
 from relet.store.port.limits import BreakerReport
 from relet.store.port.metrics import PendingStats
 from relet.store.port.outbox import Obstacle, OutboxStall
-from relet.store.port.run_locks import BlockedRun, Blocker
+from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker
 from tests.docs.pages import ROOT
@@ -302,6 +302,16 @@ def frozen_run_holds_a_receipt(shop: Shop) -> Repair:
     (job,) = shop.app.jobs.list(task="post")
     for _ in range(2):
         shop.store.report_blocked_run(BlockedRun(UUID(str(job.id)).bytes, 2, Blocker.MYSQL))
+        shop.advance(MINUTE)
+    return cancel
+
+
+@causes(Kind.DATABASE_UNAVAILABLE)
+def database_of_atomic_jobs_is_away(shop: Shop) -> Repair:
+    cancel = shop.add("post")
+    (job,) = shop.app.jobs.list(task="post")
+    for _ in range(2):
+        shop.store.report_database_wait(DatabaseWait("post", UUID(str(job.id)).bytes, "connection refused"))
         shop.advance(MINUTE)
     return cancel
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
 
@@ -24,3 +25,21 @@ def wrap_commit_hooks(connection: Any, around: Callable[[Callable[[], object]], 
     connection.run_on_commit = [
         (savepoints, partial(around, hook), *rest) for savepoints, hook, *rest in connection.run_on_commit
     ]
+
+
+def wrap_health_checks(connection: Any, around: Callable[[Any], AbstractContextManager[object]]) -> None:
+    """Run each health check of a connection, and of its psycopg pool, in `around(driver)`. This may be repeated."""
+    if "is_usable" not in vars(connection):
+        connection.is_usable = lambda usual=connection.is_usable: _call_in(around(connection.connection), usual)
+    pool = getattr(connection, "_connection_pools", {}).get(connection.alias)
+    if (check := getattr(pool, "_check", None)) is not None and "relet_checks" not in vars(pool):
+
+        def wrapped_check(driver: Any) -> None:
+            _call_in(around(driver), partial(check, driver))
+
+        vars(pool).update(_check=wrapped_check, relet_checks=True)
+
+
+def _call_in(block: AbstractContextManager[object], function: Callable[[], object]) -> object:
+    with block:
+        return function()

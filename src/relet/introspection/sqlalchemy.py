@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -39,6 +40,22 @@ def with_own_pool(engine: Engine) -> Engine:
     from sqlalchemy import Engine
 
     return Engine(engine.pool.recreate(), engine.dialect, engine.url, hide_parameters=True)
+
+
+def drop_listeners(connection: Connection) -> None:
+    """Hide the statements of a connection from the listeners of its engine, and from those of all engines."""
+    vars(connection).pop("dispatch", None)
+
+
+def expire_pool(connection: Connection) -> None:
+    """Make this connection's pool replace each of its present connections at its next checkout."""
+    pooled: Any = connection.connection
+    pooled._pool._invalidate(pooled, _checkin=False)
+
+
+def wrap_dialect_method(engine: Engine, name: str, around: Callable[..., Any]) -> None:
+    """Make this engine call `around(method, *args, **kwargs)` in place of a method of its dialect."""
+    setattr(engine.dialect, name, partial(around, getattr(engine.dialect, name)))
 
 
 def autobegin(session: Session) -> None:

@@ -11,7 +11,7 @@ from typing import Protocol
 from relet.errors import ReletError, SettingsError, StoreError, UsageError
 from relet.formats.textsafe import describe
 from relet.maintain.outbox import OutboxRelay
-from relet.runtime.clock import MS, SECOND, Clock
+from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
@@ -26,6 +26,8 @@ POLL_US = 200 * MS
 SLOW_POLL_US = 5 * SECOND
 """The interval if the database also holds the store. Its outbox then gets rows only in odd cases, as after a move."""
 MAX_RETRY_US = 5 * SECOND
+RECONNECT_US = 30 * SECOND
+"""How long one connection is used. A former primary may answer every poll, so that no error reveals a switchover."""
 START_TIMEOUT_S = 10
 
 
@@ -61,7 +63,7 @@ def relay_threads(
 
 
 class RelayThread:
-    """Polls one outbox, and reconnects after every error, and when the database does not answer."""
+    """Polls one outbox, and reconnects after every error, when the database does not answer, and at intervals."""
 
     def __init__(
         self,
@@ -122,7 +124,8 @@ class RelayThread:
     def _poll(self, sql: Sql) -> None:
         holds_store = self._database.holds_store(sql, self._location)
         poll_us = SLOW_POLL_US if holds_store else POLL_US
-        while not self._is_finished:
+        reconnect_at = FAR_FUTURE if sql.vendor == "sqlite" else self._clock.steady() + RECONNECT_US
+        while not self._is_finished and self._clock.steady() < reconnect_at:
             if not holds_store:
                 self._relay.warn_of_copies(sql)
             if (sweep := self._sweep) is not None:

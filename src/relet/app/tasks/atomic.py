@@ -17,11 +17,12 @@ from relet.app.tasks.awaitables import await_result
 from relet.app.tasks.options import TaskSpec
 from relet.errors import DefinitionError, StoreError, UsageError, Verdict
 from relet.formats.envelope import require_decrypted
-from relet.formats.textsafe import describe
+from relet.formats.textsafe import clip, describe
+from relet.job.error_matching import is_read_only
 from relet.job.job import Claim
 from relet.job.outcome import Reject, Snooze
 from relet.logs import get_logger
-from relet.runtime.clock import Clock
+from relet.runtime.clock import FAR_PAST, SECOND, Clock
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction
@@ -38,11 +39,12 @@ from relet.store.external_tx.receipts import (
     TABLE,
     Receipt,
     ReceiptHeld,
+    check_writable,
     sign_receipt,
     take_receipt,
 )
-from relet.store.external_tx.run_session import SESSION_WATCHER, RunSession
-from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
+from relet.store.external_tx.run_session import SESSION_WATCHER, RunSession, limited_wait
+from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait, RunLocksPort, RunMark
 from relet.store.shared import SharedStore
 
 _LOG = get_logger("relet.atomic")
@@ -51,6 +53,15 @@ NO_DATABASE_ADVICE = (
     'In Django, add "relet.contrib.django" and "relet.contrib.django.atomic" to INSTALLED_APPS. With SQLAlchemy, '
     "create a relet.contrib.sqlalchemy.Database, and pass it as atomic=."
 )
+REPORT_OUTAGE_EVERY_US = 5 * SECOND
+
+
+class DatabaseOutage(Snooze):
+    """Postpones a run without using an attempt, because the application's database cannot take it."""
+
+    def __init__(self, what: str, error: Exception) -> None:
+        super().__init__(1, f"{what}: {describe(error)}")
+        self.error = error
 
 
 class AtomicApp(Protocol):
@@ -189,20 +200,17 @@ def call_atomically(
     if run is None:
         return _call_directly(app, database, call)
     try:
-        return _call_once(app, database, run, call)
+        with _postponed_if_outage_lasts(database):
+            return _call_once(app, database, run, call)
     except ReceiptHeld as held:
         _report_blocked(app, run, held.blocker, held.pid)
         raise
-    except Snooze as snooze:
+    except DatabaseOutage as outage:
         # SQLite does not tell who has its lock, so suspect an earlier run only if one has ended badly.
-        if snooze.__cause__ is not None and is_sqlite_locked(snooze.__cause__) and any(run.claim.counters):
+        if is_sqlite_locked(outage.error) and any(run.claim.counters):
             _report_blocked(app, run, Blocker.SQLITE, 0)
-        raise
-    except Exception as error:
-        # Use no attempt if a new connection fails too.
-        if database.is_outage(error):
-            with _postponed_by_outage(database):
-                database.begin(None).close()
+        else:
+            _report_outage(app, database, run.claim, outage.error)
         raise
 
 
@@ -211,7 +219,7 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
     receipt = Receipt(key, database.name, job_id.hex(), flow_round, app.clock.now())
     keys = app.settings.keys
     with _postponed_by_outage(database):
-        transaction = database.begin(None)
+        transaction = database.begin_run()
     with _watched(run, transaction, receipt):
         # Only a test may surround the task with a transaction, because it never commits anyway.
         if in_transaction() or (transaction.is_nested and not app._is_overridden):
@@ -220,7 +228,8 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
                 "Remove the transaction from the hook, the flow or the base class that surrounds the task. In Django, "
                 "leave AUTOCOMMIT on."
             )
-        with _postponed_by_outage(database, f"Relet could not write to its table {TABLE}. {database.migration_advice}"):
+        advice = f"Relet could not write to its table {TABLE}. {database.migration_advice}"
+        with _postponed_by_outage(database, advice), _first_write(transaction):
             saved = take_receipt(transaction.sql, receipt, run.mark)
         if saved is not None:
             return _repeat(run, decrypted(saved, keys))
@@ -253,19 +262,44 @@ def _watched(run: AtomicRun, transaction: AtomicTransaction, receipt: Receipt) -
             # A task can also lose its own connection, again and again. So only its first run gets the benefit of the doubt.
             is_blameless = session.was_disconnected or (run.mark.is_first and session.is_closed)
             if is_blameless and transaction.database.is_outage(error):
-                raise Snooze(1, f"the connection to the application's database was lost: {describe(error)}") from error
+                raise DatabaseOutage("the connection to the application's database was lost", error) from error
             raise
         finally:
             run.atomic_session = None
 
 
+@contextmanager
+def _first_write(transaction: AtomicTransaction) -> Generator[None]:
+    """Give the connection up if it leads to a former primary, which is silent or read-only."""
+    is_watched = transaction.sql.vendor == "postgresql" and not transaction.is_nested
+    try:
+        with limited_wait(transaction.driver_connection()) if is_watched else nullcontext():
+            yield
+    except Exception as error:
+        if is_read_only(error) and not transaction.is_nested:
+            transaction.discard_connections()
+        raise
+
+
 def _report_blocked(app: AtomicApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:
-    """Tell the store why the job is postponed, so that every process lists the problem if it lasts."""
     blocked = BlockedRun(run.claim.job_id, run.claim.epoch, blocker, pid)
+    _report(app, lambda store: store.report_blocked_run(blocked))
+
+
+def _report_outage(app: AtomicApp, database: ApplicationDatabase, claim: Claim, error: Exception) -> None:
+    now = app.clock.steady()
+    if now - database.outage_reported_at.get(claim.task, FAR_PAST) >= REPORT_OUTAGE_EVERY_US:
+        database.outage_reported_at[claim.task] = now
+        wait = DatabaseWait(claim.task, claim.job_id, clip(describe(error).splitlines()[0], 200))
+        _report(app, lambda store: store.report_database_wait(wait))
+
+
+def _report(app: AtomicApp, write: Callable[[RunLocksPort], None]) -> None:
+    """Tell the store why the job is postponed, so that every process lists the problem if it lasts."""
 
     def report() -> None:
         with suppress(StoreError), app._shared_store.hold() as store:
-            store.report_blocked_run(blocked)
+            write(store)
 
     if loop_runs_here():
         Thread(target=report, name="relet-report", daemon=True).start()
@@ -318,14 +352,32 @@ def _entered(app: AtomicApp, transaction: AtomicTransaction) -> Generator[None]:
 
 @contextmanager
 def _postponed_by_outage(database: ApplicationDatabase, advice: str = "") -> Generator[None]:
-    """Use no attempt if one of Relet's own statements finds the database unreachable or busy."""
+    """Use no attempt if one of Relet's own statements finds the database unreachable, read-only or busy."""
     try:
         yield
     except Exception as error:
         if database.is_outage(error):
-            raise Snooze(1, f"the application's database is unreachable or busy: {describe(error)}") from error
+            state = "read-only" if is_read_only(error) else "unreachable or busy"
+            raise DatabaseOutage(f"the application's database is {state}", error) from error
         if advice and isinstance(error, database.statement_error):
             error.add_note(advice)
+        raise
+
+
+@contextmanager
+def _postponed_if_outage_lasts(database: ApplicationDatabase) -> Generator[None]:
+    """Use no attempt if the task's error looks like an outage, and a new transaction cannot write either."""
+    try:
+        yield
+    except Exception as error:
+        if database.is_outage(error):
+            with (
+                suppress(database.statement_error),  # Any other error of this check must not hide the task's.
+                _postponed_by_outage(database),
+                closing(database.begin_run()) as transaction,
+                _first_write(transaction),
+            ):
+                check_writable(transaction.sql)
         raise
 
 

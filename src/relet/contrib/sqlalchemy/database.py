@@ -26,12 +26,14 @@ from relet.contrib.sqlalchemy.engines import (
     is_autocommit,
     sql_on,
 )
+from relet.contrib.sqlalchemy.failover import follow_failovers, limited_begin
 from relet.contrib.sqlalchemy.other_sessions import watch_engine
 from relet.contrib.sqlalchemy.scoped import install_registry
 from relet.contrib.sqlalchemy.task_session import task_session
 from relet.contrib.sqlalchemy.transaction import CallersTransaction, TaskTransaction
 from relet.errors import DefinitionError, UsageError
-from relet.introspection.sqlalchemy import binds_of, pool_limit, with_own_pool
+from relet.introspection.sqlalchemy import binds_of, drop_listeners, pool_limit, with_own_pool
+from relet.job.error_matching import is_read_only
 from relet.store.external_tx.application import (
     ApplicationDatabase,
     AtomicTransaction,
@@ -115,7 +117,11 @@ class Database(ApplicationDatabase, Generic[S]):
             )
         return transaction.session
 
-    def begin(self, bound: object | None) -> AtomicTransaction:
+    def begin_run(self) -> AtomicTransaction:
+        with limited_begin():
+            return self._begin(None)
+
+    def _begin(self, bound: object | None) -> AtomicTransaction:
         bind = self._checked_bind()
         with ExitStack() as cleanup:
             outer = None if bound is None else blocking(bound)
@@ -135,14 +141,14 @@ class Database(ApplicationDatabase, Generic[S]):
     def begin_direct_call(self, bound: object | None) -> AtomicTransaction:
         registry = self._registry
         if registry is None:
-            return self.begin(bound)
+            return self._begin(bound)
         if (outer := atomic_transaction()) is not None:
             return CallersTransaction(self, outer.sql, outer.session)
         if bound is None and registry.current_scope() is not None and registry.has():
             session = registry()
             if blocking(session).in_transaction() and (sql := self.sql_in(session)) is not None:
                 return CallersTransaction(self, sql, session)
-        return self.begin(bound)
+        return self._begin(bound)
 
     def sql_in(self, tx: object) -> Sql | None:
         connection = self._connection_of(blocking(tx)) if kind_of(tx).startswith("sqlalchemy") else None
@@ -168,6 +174,7 @@ class Database(ApplicationDatabase, Generic[S]):
             cleanup.callback(call, engine.dispose)
             connection = call(engine.execution_options(isolation_level="AUTOCOMMIT").connect)
             cleanup.callback(call, connection.close)
+            drop_listeners(connection)  # Tracing would send every poll of the outbox.
             sql = sql_on(connection)
 
             def execute(statement: str, params: Mapping[str, object]) -> tuple[list[Any], int]:
@@ -187,6 +194,7 @@ class Database(ApplicationDatabase, Generic[S]):
             return (
                 error.connection_invalidated
                 or has_passing_state
+                or is_read_only(error)
                 or (is_operational and not is_lasting_sqlite_error(cause))
             )
         # asyncpg's errors are not wrapped while it connects.
@@ -215,6 +223,7 @@ class Database(ApplicationDatabase, Generic[S]):
                 'sessionmaker(engine.execution_options(isolation_level="READ COMMITTED")).'
             )
         watch_engine(bind.engine)
+        follow_failovers(bind.engine)
         return bind
 
     def _connection_of(self, tx: Any) -> Connection | None:

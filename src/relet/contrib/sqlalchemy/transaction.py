@@ -13,6 +13,7 @@ from relet.app.binding import BoundTransaction
 from relet.contrib.sqlalchemy.engines import await_in_greenlet, in_greenlet, sql_on
 from relet.contrib.sqlalchemy.other_sessions import OtherSessions
 from relet.contrib.sqlalchemy.scoped import TaskRegistry, TaskScopes
+from relet.introspection.sqlalchemy import expire_pool
 from relet.store.external_tx.application import ApplicationDatabase, AtomicTransaction, Sql, atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun
@@ -57,6 +58,9 @@ class TaskTransaction(AtomicTransaction):
 
     def driver_connection(self) -> Any:
         return self.connection.connection.driver_connection
+
+    def discard_connections(self) -> None:
+        expire_pool(self.connection)
 
     def flush(self) -> None:
         # Listeners may need the scope, such as Flask's application context, that the task has just left.

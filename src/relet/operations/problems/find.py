@@ -50,6 +50,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     runs.blocked_keys,
     runs.long_runs,
     run_locks.blocked_by_earlier_runs,
+    run_locks.waiting_for_database,
     failures.failing_jobs,
     failures.expiring_jobs,
     failures.dead_letters,

@@ -40,6 +40,7 @@ class Kind(StrEnum):
     JOBS_FAILING = auto()
     JOBS_BLOCKED = auto()
     TRANSACTION_LEFT_OPEN = auto()
+    DATABASE_UNAVAILABLE = auto()
     QUEUE_FAILING = auto()
     QUEUE_CLOSED = auto()
     BACKLOG = auto()

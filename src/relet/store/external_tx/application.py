@@ -11,7 +11,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
-from threading import Thread
 from typing import Any, NamedTuple, TypeVar
 
 from relet.errors import DefinitionError, StoreUnavailable, UsageError
@@ -76,6 +75,9 @@ class AtomicTransaction(ABC):
         """Return the driver's connection under the ORM's, or None if this transaction has none of its own."""
         return None
 
+    def discard_connections(self) -> None:  # noqa: B027  a caller's transaction has no connection of its own
+        """Make the ORM replace this connection after `close`, and the others of its pool."""
+
     @abstractmethod
     def flush(self) -> None:
         """Send the changes that the ORM still holds in memory."""
@@ -106,17 +108,19 @@ class ApplicationDatabase(ABC):
             )
         self.name = name
         """Tells the rows of this store from those of other stores that share the tables."""
-        self.late_peek: tuple[Thread, int] | None = None
-        """The thread of the last unanswered `peek` at the outbox, and the time from which another may be started."""
+        self.is_peek_paused: Callable[[], bool] = lambda: False
+        """Return whether a recent `peek` at the outbox is still unanswered."""
+        self.outage_reported_at: dict[str, int] = {}
+        """When this process last told the store that a task's jobs wait for this database, by the task's name."""
         self._holds_store: dict[str, bool] = {}
 
     @abstractmethod
-    def begin(self, bound: object | None) -> AtomicTransaction:
-        """Begin a transaction, or a savepoint in the caller's. `bound` is the transaction of `app.bind`, if any."""
+    def begin_run(self) -> AtomicTransaction:
+        """Begin the transaction of a job or a step. On PostgreSQL, a server that is gone delays this only briefly."""
 
+    @abstractmethod
     def begin_direct_call(self, bound: object | None) -> AtomicTransaction:
-        """Begin the transaction of a task that is called as a function, and not as a job."""
-        return self.begin(bound)
+        """Begin a transaction, or a savepoint in the caller's. `bound` is the transaction of `app.bind`, if any."""
 
     @abstractmethod
     def sql_in(self, tx: object) -> Sql | None:
@@ -127,11 +131,14 @@ class ApplicationDatabase(ABC):
 
     @abstractmethod
     def connect(self) -> AbstractContextManager[Sql]:
-        """Open a connection in autocommit mode, outside the application's pool. The thread must run no event loop."""
+        """Open a connection in autocommit mode, outside the application's pool and its tracing of queries.
+
+        The thread must run no event loop.
+        """
 
     @abstractmethod
     def is_outage(self, error: Exception) -> bool:
-        """Return whether an error means that the database is unreachable or busy."""
+        """Return whether an error means that the database is unreachable, read-only or busy."""
 
     def implicit_transaction(self) -> object | None:
         """Return the transaction that this thread has open, if the ORM keeps one for each thread."""

@@ -7,14 +7,16 @@ and the thread closes its connection when the driver gives up.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Generator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from queue import SimpleQueue
 from threading import Thread
 from typing import Any, NamedTuple
 
 from relet.runtime.clock import SECOND
+from relet.store.db.call_timer import steady
 from relet.store.external_tx.application import ApplicationDatabase, Sql
 
 Answer = tuple[list[Any], int]
@@ -23,8 +25,14 @@ Answer = tuple[list[Any], int]
 class DatabaseSilent(Exception):
     """The application's database has not answered in time."""
 
-    def __init__(self, timeout_us: int) -> None:
+    def __init__(self, timeout_us: int, waiting: _ConnectionThread) -> None:
         super().__init__(f"no answer within {timeout_us / SECOND:g} s from the application's database")
+        self._raised_at = steady()
+        self._waiting = waiting
+
+    def is_current(self, max_age_us: int) -> bool:
+        """Return whether this error is recent, and its connection is still waiting."""
+        return steady() - self._raised_at < max_age_us and self._waiting.is_alive()
 
 
 class BackgroundConnector:
@@ -47,14 +55,14 @@ class BackgroundConnector:
 
         def execute(statement: str, params: Mapping[str, object]) -> Answer:
             if thread.is_abandoned:
-                raise DatabaseSilent(self._timeout_us)
+                raise DatabaseSilent(self._timeout_us, thread)
             answer = thread.submit(statement, params)
             waited_us = self._timeout_us << self._unanswered
             if wait([answer], waited_us / SECOND).done:
                 return answer.result()
             thread.abandon()
             self._unanswered += 1
-            raise DatabaseSilent(waited_us)
+            raise DatabaseSilent(waited_us, thread)
 
         try:
             yield Sql(thread.vendor.result(), execute)
@@ -80,7 +88,7 @@ class BackgroundConnector:
         wait([each.vendor for each in self._opening], self._timeout_us / SECOND, FIRST_COMPLETED)
         first = next((each for each in self._opening if each.vendor.done()), None)
         if first is None:
-            raise DatabaseSilent(self._timeout_us)
+            raise DatabaseSilent(self._timeout_us, self._opening[-1])
         first.vendor.result()
         self._opening.remove(first)
         self.close()
@@ -109,6 +117,9 @@ class _ConnectionThread:
         self._requests.put(request)
         return request.answer
 
+    def is_alive(self) -> bool:
+        return self._thread.is_alive()
+
     def abandon(self) -> None:
         """Let the thread close the connection when it can, without waiting for that."""
         self.is_abandoned = True
@@ -121,7 +132,7 @@ class _ConnectionThread:
 
     def _serve(self, database: ApplicationDatabase) -> None:
         try:
-            with database.connect() as sql:
+            with _untraced(), database.connect() as sql:
                 self.vendor.set_result(sql.vendor)
                 while (request := self._requests.get()) is not None:
                     try:
@@ -131,3 +142,17 @@ class _ConnectionThread:
         except Exception as error:  # noqa: BLE001  the caller raises an error of connecting, and one of closing is harmless
             if not self.vendor.done():
                 self.vendor.set_exception(error)
+
+
+def _untraced() -> ExitStack:
+    """Continue a trace that is not sampled, because Sentry and OpenTelemetry may have instrumented the driver itself."""
+    scopes = ExitStack()
+    with suppress(Exception):  # The library is not loaded, or has changed.
+        sentry: Any = sys.modules["sentry_sdk"]
+        scopes.enter_context(sentry.isolation_scope())
+        sentry.get_current_scope().span = None
+        sentry.continue_trace({"sentry-trace": f"{1:032x}-{1:016x}-0"})
+    with suppress(Exception):
+        trace: Any = sys.modules["opentelemetry.trace"]
+        scopes.enter_context(trace.use_span(trace.NonRecordingSpan(trace.SpanContext(1, 1, is_remote=True))))
+    return scopes

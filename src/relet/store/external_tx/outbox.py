@@ -6,19 +6,19 @@ No statement here takes a lock beyond its own row, so a relay never holds up the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
-from threading import RLock, Thread
+from threading import RLock
 from typing import Any, NamedTuple
 
 import msgspec
 
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
-from relet.runtime.clock import MINUTE, Clock, Ids
-from relet.store.db.call_timer import steady
+from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.store.external_tx import receipts
 from relet.store.external_tx.application import ApplicationDatabase, Sql, listed, storable_json
+from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.store.external_tx.transactions import Transactions, kind_of
 from relet.store.port.flows import NewEvent
 from relet.store.port.outbox import OutboxEntry
@@ -29,7 +29,7 @@ TOKEN_CHARS = 32
 VERSION = 1
 """The format of a row's body. A worker leaves the rows of other versions alone."""
 PEEK_PAUSE_US = MINUTE
-PEEK_TIMEOUT_S = 2
+PEEK_TIMEOUT_US = 2 * SECOND
 
 _COPIES = f"""
 select quote_ident(n.nspname), r.oid is not null
@@ -86,24 +86,20 @@ def peek(database: ApplicationDatabase, start_at: int, end_at: int, cap: int) ->
     This uses a new connection, so any thread may call it. If the database does not answer quickly, the count is 0. It
     is then left alone for a while, because every further call would leave another thread and connection waiting.
     """
-    if database.late_peek is not None and database.late_peek[0].is_alive() and steady() < database.late_peek[1]:
+    if database.is_peek_paused():
         return 0, 0
     statement = (
         f"select count(*), coalesce(min(made_at), 0) from (select made_at from {TABLE} "
         f"where name = :name and made_at between :start_at and :end_at order by id limit {cap}) as first_rows"
     )
-    answers = [(0, 0)]
-
-    def count() -> None:
-        with suppress(Exception), database.connect() as sql:  # The workers report an outbox that they cannot read.
-            answers.append(tuple(sql.rows(statement, name=database.name, start_at=start_at, end_at=end_at)[0]))
-
-    thread = Thread(target=count, name="relet-outbox-count", daemon=True)
-    thread.start()
-    thread.join(PEEK_TIMEOUT_S)
-    if thread.is_alive():
-        database.late_peek = thread, steady() + PEEK_PAUSE_US
-    return answers[-1]
+    # The workers report an outbox that they cannot read.
+    with suppress(Exception), closing(BackgroundConnector(database, PEEK_TIMEOUT_US)) as connector:
+        try:
+            with connector.connect() as sql:
+                return tuple(sql.rows(statement, name=database.name, start_at=start_at, end_at=end_at)[0])
+        except DatabaseSilent as silence:
+            database.is_peek_paused = partial(silence.is_current, PEEK_PAUSE_US)
+    return 0, 0
 
 
 class OutboxTransactions(Transactions):

@@ -92,6 +92,11 @@ def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> str | None:
     return rows[0][0]
 
 
+def check_writable(sql: Sql) -> None:
+    """Raise the database's error if it takes no writes."""
+    sql.run(f"update {TABLE} set result = null where 1 = 0")
+
+
 def end_own_transaction(sql: Sql, receipt: Receipt, mark: RunMark) -> None:
     """From another connection to PostgreSQL, end the session in which this very run has taken the receipt."""
     _end_holder(sql, receipt, key := _own_key(receipt, mark), key)

@@ -1,15 +1,16 @@
-"""The PostgreSQL session of an atomic run, as other threads of its process can reach it.
+"""Keep jobs from waiting for a PostgreSQL server that is gone, and let other threads reach an atomic run's session.
 
-The session uses the application's connection, which usually has no timeout. After a failover, a statement on it would wait
-a quarter of an hour for the server that is gone. A timeout would also end slow statements, and transactions that can
-survive an outage. `SessionWatcher` asks the server instead.
+Jobs use the application's connections, which usually have no timeout. After a failover, a statement on one would wait a
+quarter of an hour. `SessionWatcher` closes such a connection: after a fixed time if no work can be lost, and otherwise
+once the server says that it no longer has the transaction. A timeout there would also end slow statements, and
+transactions that can survive an outage.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Generator
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from threading import Thread
 from typing import Any
 
@@ -23,24 +24,45 @@ from relet.store.external_tx.background import BackgroundConnector
 from relet.store.external_tx.receipts import Receipt, end_own_transaction, is_transaction_gone
 from relet.store.port.run_locks import RunMark
 
+_LOG = get_logger("relet.atomic")
+
 CHECK_US = 10 * SECOND
+CONNECT_TIMEOUT_S = REPLY_TIMEOUT_US // SECOND
+"""How long an atomic run waits for a new connection, unless the application has set a timeout."""
 _LIBPQ_ACTIVE = 1
 """The transaction status of psycopg 2 and 3 while a statement is in progress."""
 
 
-class RunSession:
-    """An open transaction. With a driver other than psycopg and asyncpg, only `end` has an effect."""
+class WatchedConnection:
+    """A connection of psycopg or asyncpg. One of another driver cannot be disconnected."""
+
+    def __init__(self, driver: Any) -> None:
+        self.is_old = False
+        """Whether the watcher has seen this connection before."""
+        self.was_disconnected = False
+        self._driver = driver
+        self._is_asyncpg = asyncpg.has_connection_address(driver)
+
+    def disconnect(self) -> None:
+        """Make the waiting statement fail, as if the server had closed the connection."""
+        import socket  # It is slow to import, and only workers need it.
+
+        self.was_disconnected = True
+        with suppress(Exception):  # The connection may just have been closed.
+            fd = asyncpg.socket_fileno(self._driver) if self._is_asyncpg else self._driver.fileno()
+            with socket.socket(fileno=socket.dup(fd)) as copy:
+                copy.shutdown(socket.SHUT_RDWR)
+
+
+class RunSession(WatchedConnection):
+    """The open transaction of an atomic run."""
 
     def __init__(self, transaction: AtomicTransaction, receipt: Receipt, mark: RunMark) -> None:
+        super().__init__(transaction.driver_connection())
         self.database = transaction.database
         self.receipt = receipt
         self.mark = mark
-        self.is_old = False
-        """Whether the watcher has seen this session before."""
-        self.was_disconnected = False
         self._transaction = transaction
-        self._driver: Any = transaction.driver_connection()
-        self._is_asyncpg = asyncpg.has_connection_address(self._driver)
 
     @property
     def is_waiting(self) -> bool:
@@ -57,15 +79,6 @@ class RunSession:
     def is_closed(self) -> bool:
         return self._driver.is_closed() if self._is_asyncpg else bool(getattr(self._driver, "closed", False))
 
-    def disconnect(self) -> None:
-        """Make the waiting statement fail, as if the server had closed the connection."""
-        import socket  # It is slow to import, and only workers need it.
-
-        self.was_disconnected = True
-        fd = asyncpg.socket_fileno(self._driver) if self._is_asyncpg else self._driver.fileno()
-        with socket.socket(fileno=socket.dup(fd)) as copy:
-            copy.shutdown(socket.SHUT_RDWR)
-
     def end(self) -> None:
         """End the session on the server, from a new connection. If that fails, the job's next run tries again."""
         connector = BackgroundConnector(self.database, REPLY_TIMEOUT_US)
@@ -74,18 +87,18 @@ class RunSession:
 
 
 class SessionWatcher:
-    """Disconnects each run that waits for a transaction which the server no longer has.
+    """Disconnects each `limited_wait` that lasts, and each run that waits for a transaction which is gone.
 
-    Its thread runs only while there are sessions, and connects only if an old one is waiting.
+    Its thread runs only while there are sessions, and connects only if an old run is waiting.
     """
 
     def __init__(self) -> None:
         self._lock = ProcessLock()
-        self._sessions: set[RunSession] = set()
+        self._sessions: set[WatchedConnection] = set()
         self._running_in_pid = 0
 
     @contextmanager
-    def watching(self, session: RunSession) -> Generator[None]:
+    def watching(self, session: WatchedConnection) -> Generator[None]:
         with self._lock.here():
             if self._running_in_pid != os.getpid():
                 self._sessions = set()  # A forked child must not touch the sockets of its parent.
@@ -101,7 +114,12 @@ class SessionWatcher:
         connectors: dict[ApplicationDatabase, BackgroundConnector] = {}
         pause(CHECK_US)  # Short runs share one thread, although there is often no session between them.
         while sessions := self._sessions_or_end():
-            waiting = [session for session in sessions if session.is_old and session.is_waiting]
+            old = [session for session in sessions if session.is_old]
+            for session in old:
+                if not (isinstance(session, RunSession) or session.was_disconnected) and session in self._sessions:
+                    _LOG.warning("a connection to the application's database gets no answer, so it is replaced.")
+                    session.disconnect()
+            waiting = [session for session in old if isinstance(session, RunSession) and session.is_waiting]
             for database in {session.database for session in waiting}:
                 connector = connectors.setdefault(database, BackgroundConnector(database, REPLY_TIMEOUT_US))
                 with suppress(Exception):  # The database may still be away.
@@ -113,7 +131,7 @@ class SessionWatcher:
         for connector in connectors.values():
             connector.close()
 
-    def _sessions_or_end(self) -> set[RunSession]:
+    def _sessions_or_end(self) -> set[WatchedConnection]:
         with self._lock.here():
             if not (sessions := self._sessions.copy()):
                 self._running_in_pid = 0
@@ -124,7 +142,7 @@ class SessionWatcher:
             for session in sessions:
                 is_gone = is_transaction_gone(sql, session.receipt, session.mark)
                 if is_gone and session.is_waiting and session in self._sessions:  # It may have ended meanwhile.
-                    get_logger("relet.atomic").warning(
+                    _LOG.warning(
                         "the database no longer has the transaction of an atomic task, as after a failover. The task's "
                         "connection is closed, and its job runs again without using an attempt."
                     )
@@ -133,3 +151,8 @@ class SessionWatcher:
 
 SESSION_WATCHER = SessionWatcher()
 """The watcher of this process, which may be a worker, one of its children, or a child of Celery's pool."""
+
+
+def limited_wait(driver: Any) -> AbstractContextManager[None]:
+    """Disconnect a driver's connection if the block lasts for 10 to 20 seconds. It must hold no work of a task."""
+    return SESSION_WATCHER.watching(WatchedConnection(driver))

@@ -1,8 +1,9 @@
-"""Keep the workers' reports of jobs that are blocked by an earlier run."""
+"""Keep the workers' reports of jobs that are blocked by an earlier run, or that wait for their database."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -11,10 +12,13 @@ from relet.formats.envelope import key_of
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, now_in
-from relet.store.port.run_locks import BlockedRun, Blocker
+from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait
+
+T = TypeVar("T")
 
 REPORTS = "blocked-runs"
-"""The key of the reports among the store's expiring values."""
+WAITS = "database-waits"
+"""The keys of the reports among the store's expiring values."""
 MAX_REPORTS = 200
 KEEP_POSTPONED_US = 5 * MINUTE
 """Each run of a postponed job renews its report, but may first have to wait in its queue."""
@@ -29,7 +33,7 @@ class RunLocksMethods(StoreMethods):
         keep_us = KEEP_RUNNING_US if run.blocker is Blocker.STORE else KEEP_POSTPONED_US
         with self._db.write() as tx:
             now = now_in(tx)
-            earlier = _decoded(tx.all("blocked_run", key=REPORTS, field=field))
+            earlier = _decoded(tx.all("blocked_run", key=REPORTS, field=field), BlockedRun)
             since_at = next((each.since_at for each in earlier if each.pid == run.pid), now)
             value = msgspec.json.encode(replace(run, since_at=since_at, seen_at=now)).decode()
             tx.run("adapter_value_put", key=REPORTS, field=field, value=value, keep_us=keep_us)
@@ -37,9 +41,22 @@ class RunLocksMethods(StoreMethods):
     @retry_transient
     def blocked_runs(self) -> list[BlockedRun]:
         with self._db.single_read() as tx:
-            return _decoded(tx.all("blocked_runs", key=REPORTS, limit=MAX_REPORTS))
+            return _decoded(tx.all("blocked_runs", key=REPORTS, limit=MAX_REPORTS), BlockedRun)
+
+    def report_database_wait(self, wait: DatabaseWait) -> None:
+        with self._db.write() as tx:
+            now = now_in(tx)
+            earlier = _decoded(tx.all("blocked_run", key=WAITS, field=wait.task), DatabaseWait)
+            since_at = earlier[0].since_at if earlier else now
+            value = msgspec.json.encode(replace(wait, since_at=since_at, seen_at=now)).decode()
+            tx.run("adapter_value_put", key=WAITS, field=wait.task, value=value, keep_us=KEEP_POSTPONED_US)
+
+    @retry_transient
+    def database_waits(self) -> list[DatabaseWait]:
+        with self._db.single_read() as tx:
+            return _decoded(tx.all("blocked_runs", key=WAITS, limit=MAX_REPORTS), DatabaseWait)
 
 
-def _decoded(rows: Iterable[Row]) -> list[BlockedRun]:
+def _decoded(rows: Iterable[Row], kind: type[T]) -> list[T]:
     """Decode reports, except those whose encryption key this process lacks."""
-    return [msgspec.json.decode(value, type=BlockedRun) for (value,) in rows if not key_of(value)]
+    return [msgspec.json.decode(value, type=kind) for (value,) in rows if not key_of(value)]

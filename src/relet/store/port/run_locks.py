@@ -1,4 +1,4 @@
-"""How a run marks its transaction, so that it can be ended once the run is outdated, and what happens if it cannot."""
+"""How a run marks its transaction, so that it can be ended once the run is outdated, and why a run may have to wait."""
 
 from __future__ import annotations
 
@@ -84,13 +84,33 @@ class BlockedRun(msgspec.Struct, frozen=True):
     """The times of the job's first and last report. The store fills them in."""
 
 
+class DatabaseWait(msgspec.Struct, frozen=True):
+    """A worker's report that it postpones the jobs of an atomic task, because their database is unavailable."""
+
+    task: str
+    job_id: bytes
+    """The job that was postponed last."""
+    error: str
+    since_at: int = 0
+    seen_at: int = 0
+    """The times of the task's first and last report. The store fills them in."""
+
+
 class RunLocksPort(Protocol):
-    """The store methods with which workers report the transactions that they cannot end."""
+    """The store methods with which workers report what keeps their runs from writing."""
 
     def report_blocked_run(self, run: BlockedRun) -> None:
         """Add or renew the report about a job. It expires by itself."""
         ...
 
     def blocked_runs(self) -> list[BlockedRun]:
+        """Return the unexpired reports, up to a limit."""
+        ...
+
+    def report_database_wait(self, wait: DatabaseWait) -> None:
+        """Add or renew the report about a task. It expires by itself."""
+        ...
+
+    def database_waits(self) -> list[DatabaseWait]:
         """Return the unexpired reports, up to a limit."""
         ...

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, cast
 
 from django.db import connections
 
 from relet.introspection.asgiref import executors_by_context
+from relet.introspection.django import wrap_health_checks
 from relet.store.external_tx.django import close_connections, roll_back_uncommitted
+from relet.store.external_tx.run_session import limited_wait
 
 
 def reset_connections() -> None:
@@ -21,11 +23,35 @@ def reset_connections() -> None:
     """
     for connection in cast("list[Any]", connections.all()):
         if not connection.in_atomic_block:
+            limit_health_checks(connection)
             roll_back_uncommitted(connection)
             connection.close_if_unusable_or_obsolete()
             connection.health_check_enabled = True
             if hasattr(connection, "set_schema_to_public"):
                 connection.set_schema_to_public()
+
+
+def limit_health_checks(connection: Any) -> None:
+    """Make a health check fail soon if its PostgreSQL server is gone, so that Django connects anew."""
+    if connection.vendor == "postgresql":
+        wrap_health_checks(connection, limited_wait)
+
+
+def discard_connections() -> None:
+    """Make Django replace this thread's connections, after one of them has led to a former primary."""
+    for connection in cast("list[Any]", connections.all()):
+        if not connection.in_atomic_block:
+            discard_connection(connection)
+
+
+def discard_connection(connection: Any) -> None:
+    """Close a connection to a server, and make its pool replace all of its connections."""
+    if connection.vendor != "sqlite":
+        with suppress(Exception):  # The connection may be broken.
+            if pool := getattr(connection, "pool", None):
+                pool.drain() if hasattr(pool, "drain") else connection.connection.close()  # Before psycopg_pool 3.3.
+        with suppress(Exception):
+            connection.close()
 
 
 @asynccontextmanager

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from relet.app.tasks.hooks import Hook
 from relet.integrations import Integration
+from relet.job.error_matching import is_read_only
 from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django
 
 if TYPE_CHECKING:
@@ -104,11 +105,15 @@ def session_cleanup() -> SessionTracker | nullcontext[None]:
 
 def clean_django_connections() -> Generator[None]:
     """Reset Django's connections before and after a synchronous task runs."""
-    from relet.work.cleanup.django_connections import reset_connections
+    from relet.work.cleanup.django_connections import discard_connections, reset_connections
 
     reset_connections()
     try:
         yield
+    except Exception as error:
+        if is_read_only(error):
+            discard_connections()
+        raise
     finally:
         reset_connections()
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Generator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, InterfaceError, OperationalError, connections, transaction
@@ -11,6 +13,7 @@ from django.db.models.signals import post_migrate, pre_migrate
 
 from relet.errors import UsageError
 from relet.introspection.django import wrap_commit_hooks
+from relet.job.error_matching import is_read_only
 from relet.logs import get_logger
 from relet.store.db.statements import rename
 from relet.store.external_tx.application import (
@@ -23,8 +26,10 @@ from relet.store.external_tx.application import (
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.outbox import TABLE
+from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S
 from relet.store.external_tx.transactions import kind_of
 from relet.store.port.outbox import OutboxEntry
+from relet.work.cleanup.django_connections import discard_connection, limit_health_checks
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -63,7 +68,13 @@ class Database(ApplicationDatabase):
         tx.on_commit(lambda: app._write_event(entry.event) if entry.event else app._commit(entry.jobs, entry.batches))
         return True
 
-    def begin(self, bound: object | None) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
+    def begin_run(self) -> AtomicTransaction:
+        connection: Any = connections[self.alias]
+        limit_health_checks(connection)
+        with _connect_timeout(connection):
+            return _Transaction(self, connection)
+
+    def begin_direct_call(self, bound: object | None) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
         return _Transaction(self, connections[self.alias])
 
     def implicit_transaction(self) -> object | None:
@@ -92,11 +103,12 @@ class Database(ApplicationDatabase):
         connection.settings_dict["AUTOCOMMIT"] = True
         with closing(connection):
             connection.ensure_connection()
-            # With DEBUG, Django's usual cursor would log every poll.
-            yield _sql_on(connection, lambda: connection.make_cursor(connection.create_cursor()))
+            yield _sql_on(connection, partial(_driver_cursor, connection))
 
     def is_outage(self, error: Exception) -> bool:
-        return isinstance(error, OperationalError | InterfaceError) and not is_lasting_sqlite_error(error.__cause__)
+        if isinstance(error, OperationalError | InterfaceError):
+            return not is_lasting_sqlite_error(error.__cause__)
+        return isinstance(error, Error) and is_read_only(error)
 
 
 class _Transaction(AtomicTransaction):
@@ -115,6 +127,9 @@ class _Transaction(AtomicTransaction):
 
     def driver_connection(self) -> Any:
         return self.connection.connection
+
+    def discard_connections(self) -> None:
+        discard_connection(self.connection)
 
     def flush(self) -> None:
         """Do nothing, because Django holds no changes back."""
@@ -135,7 +150,28 @@ class _Transaction(AtomicTransaction):
     def close(self) -> None:
         if self._is_open:
             self._is_open = False
+            if getattr(self.connection.connection, "closed", False):
+                self.connection.close()  # Otherwise Django would connect again, only to leave the block.
             self._block.__exit__(Exception, None, None)
+
+
+@contextmanager
+def _connect_timeout(connection: Any) -> Generator[None]:
+    """Limit the wait for a new connection to PostgreSQL. The settings are copied, because all threads share them."""
+    usual = connection.settings_dict
+    if connection.vendor == "postgresql" and "PGCONNECT_TIMEOUT" not in os.environ:
+        connection.settings_dict = usual | {"OPTIONS": {"connect_timeout": CONNECT_TIMEOUT_S} | usual["OPTIONS"]}
+    try:
+        yield
+    finally:
+        connection.settings_dict = usual
+
+
+@contextmanager
+def _driver_cursor(connection: Any) -> Generator[Any]:
+    """Open a cursor without Django's wrapper, whose statements are logged with DEBUG, and traced by Sentry and others."""
+    with connection.wrap_database_errors, closing(connection.create_cursor()) as cursor:
+        yield cursor
 
 
 def _run_commit_hook(hook: Callable[[], object]) -> None:
