@@ -7,7 +7,7 @@ import msgspec
 
 from relet import App
 from relet.app.inbox import InboxJobs
-from relet.clock import DAY, HOUR, SECOND
+from relet.clock import DAY, HOUR, SECOND, SystemClock
 from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
 from relet.job.lateness import StartLimits
@@ -82,7 +82,9 @@ def promote(rig: Rig) -> tasks.Promote:
 
 
 def reclaim(rig: Rig) -> tasks.Reclaim:
-    return tasks.Reclaim(LEASE_US, SECOND, lambda: tasks.StoreContact(DAY, False), lambda: None, rig.work, rig.emit)
+    return tasks.Reclaim(
+        LEASE_US, SECOND, lambda: tasks.StoreContact(DAY, False), lambda: None, rig.work, rig.emit, SystemClock()
+    )
 
 
 def claim_and_refuse_one(rig: Rig) -> tuple[Worker, bytes]:

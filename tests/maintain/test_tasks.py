@@ -67,7 +67,13 @@ def test_job_of_a_worker_whose_lease_expired_is_put_back_in_the_queue(store: Sto
     claim(store)
     recorder = Recorder()
     task = Reclaim(
-        LEASE, HEARTBEAT, lambda: StoreContact(0, follows_outage=False), lambda: None, recorder.on_work, recorder.emit
+        LEASE,
+        HEARTBEAT,
+        lambda: StoreContact(0, follows_outage=False),
+        lambda: None,
+        recorder.on_work,
+        recorder.emit,
+        clock,
     )
     task.run(store)
     assert recorder.work == []
@@ -85,7 +91,9 @@ def test_worker_whose_own_heartbeat_is_late_does_not_declare_others_dead_at_once
     claim(store)
     clock.advance(LEASE + 1)
     recorder, contact, renewals = Recorder(), [None], list[int]()
-    task = Reclaim(LEASE, HEARTBEAT, lambda: contact[0], lambda: renewals.append(1), recorder.on_work, recorder.emit)
+    task = Reclaim(
+        LEASE, HEARTBEAT, lambda: contact[0], lambda: renewals.append(1), recorder.on_work, recorder.emit, clock
+    )
     task.run(store)
     assert renewals == [1]
     contact[0] = StoreContact(HEARTBEAT - 1, follows_outage=True)

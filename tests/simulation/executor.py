@@ -59,6 +59,13 @@ class SimulatedExecutor:
         self._solo = solo
 
     def start(self, runs: Sequence[Run]) -> None:
+        node = self._node
+        if node.start_delay_us:
+            node.world.after(node.start_delay_us, lambda: self._start_now(runs), node.process)
+        else:
+            self._start_now(runs)
+
+    def _start_now(self, runs: Sequence[Run]) -> None:
         for run in runs:
             outcome = self._node.runner.prepare(run)
             if outcome is not None:

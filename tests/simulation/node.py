@@ -8,16 +8,15 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, cast
 
-from msgspec.structs import replace
-
 from relet.app.tasks.task import AnyTask
 from relet.clock import MS, SECOND, Ids
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.tasks import HonourCancels, MaintenanceTask, Promote, Reclaim, StoreContact
 from relet.runtime.events import silent
-from relet.store.port.values import SessionInfo, SessionStats, SessionStatus, TurnResult
+from relet.settings import Settings
+from relet.store.port.values import SessionStats, SessionStatus, TurnResult
 from relet.work.claiming.actions import Action, FetchClaims, FetchLanes, ListClaims, Probe, ReportOutcomes, Sleep, Turn
-from relet.work.claiming.config import WorkerConfig
+from relet.work.claiming.config import WorkerConfig, session_info
 from relet.work.claiming.consumer import Consumer
 from relet.work.connection import classify_error
 from relet.work.heartbeat import Heartbeat, HeartbeatStep
@@ -49,13 +48,18 @@ class Node:
         self.more_maintenance: Callable[[Node], list[MaintenanceTask]] = lambda node: []
         self._wire = wire
         self._config = config
+        given = {"worker": name, "slots": config.slots, "outage_grace": config.outage_grace_us / SECOND}
+        self._settings = Settings.load(given | ({"seat": config.seat} if config.seat else {}), env={})
+        self.start_delay_us = 0
+        """How long a claimed job waits for its executor, as it would for a new child process."""
         rng = Random(world.rng.random())
         self.clock = NodeClock(world)
         self.ids = Ids(self.clock, rng)
         self.consumer = self.consumer_type(config, rng)
         self.heartbeat = self.heartbeat_type(config, rng)
+        self._tasks = {SimTask.name: cast("AnyTask", SimTask())}
         self.runner = Runner(
-            {SimTask.name: cast("AnyTask", SimTask())},
+            self._tasks,
             self.clock,
             rng,
             silent,
@@ -253,8 +257,7 @@ class Node:
 
     def _open(self) -> None:
         session_id, sent_at = self.ids.session(), self.clock.steady()
-        info = SessionInfo(session_id, self.process.name, "host", 1, (), (SimTask.name,), slots=self._config.slots)
-        info = replace(info, seat=self._config.seat, outlasts_lease=bool(self._config.outage_grace_us))
+        info = session_info(self._settings, session_id, self._config, (), self.clock.boot(), "", self._tasks)
 
         def opened(_: Any) -> None:
             self.session_id = session_id
@@ -332,7 +335,9 @@ class Node:
             return
         config = self._config
         tasks: list[MaintenanceTask] = [
-            Reclaim(config.lease_us, config.heartbeat_us, self._contact, self._renew_now, self.work, silent),
+            Reclaim(
+                config.lease_us, config.heartbeat_us, self._contact, self._renew_now, self.work, silent, self.clock
+            ),
             Promote(config.poll_us, self.work),
             HonourCancels(),
             *self.more_maintenance(self),

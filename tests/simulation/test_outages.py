@@ -17,7 +17,7 @@ from tests.simulation.node import Node
 from tests.simulation.simulate import SimulatedBed
 from tests.simulation.world import StoreClock, World
 
-JOB_US = 5 * MINUTE
+JOB_US = 8 * MINUTE
 
 
 class Fleet:
@@ -34,9 +34,10 @@ class Fleet:
         config = worker_config(Settings.load({"slots": 1, **settings}, env={}), {}, {}, ())
         return Node(self.world, self.network, self.checker, "node", replace(config, tasks=(TASK,)))
 
-    def start_job(self, **settings: str) -> Node:
+    def start_job(self, start_delay_us: int = 0, **settings: str) -> Node:
         """Start a worker, and give it the job when most of an idle heartbeat interval has passed."""
         holder = self.start_worker(**settings)
+        holder.start_delay_us = start_delay_us
         self.wait(27)
         args = json.dumps({"does": "return", "us": JOB_US})
         self.bed.store.enqueue([NewJob(Ids(StoreClock(self.world), self.world.rng).job(), TASK, args=args)])
@@ -114,6 +115,31 @@ def test_job_survives_a_long_outage_with_a_grace_even_if_its_worker_is_back_last
         fleet.start_worker()
 
     assert fleet.claims_until_success() == 1
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "seconds"), [("30s", "90s", 33), ("30s", "10m", 33), ("30s", "10m", 120), ("90s", "6s", 120)]
+)
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_job_with_a_grace_survives_beside_a_worker_with_another_lease(
+    fleet: Fleet, own: str, other: str, seconds: int, is_silent: bool
+):
+    holder = fleet.start_job(outage_grace="10m", lease=own)
+    neighbour = fleet.start_worker(lease=other)
+    fleet.wait(300 if other == "10m" else 40)
+    fleet.cut_off(holder, seconds + 7)
+    if is_silent:  # None of its calls fails.
+        neighbour.process.frozen_until = fleet.world.now + seconds * SECOND
+    fleet.outage(seconds)
+
+    assert fleet.claims_until_success() == 1
+
+
+def test_job_that_has_not_begun_does_not_start_during_the_grace(fleet: Fleet):
+    holder = fleet.start_job(100 * SECOND, outage_grace="10m")
+    fleet.outage(120)
+
+    assert not holder.runner.runs
 
 
 def test_job_stops_when_the_grace_is_over(fleet: Fleet):

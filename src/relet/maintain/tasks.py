@@ -13,13 +13,18 @@ import msgspec
 
 from relet.maintain.pending_check import BUSY_US, SOON_US
 from relet.rules.limits.limits import BY_MAX_BACKLOG
-from relet.runtime.clock import FAR_PAST, MS, SECOND
+from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.store.port.page import FIRST_ID
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.rows import QueueRow, SessionRow
 from relet.store.port.store import Store
 from relet.store.port.values import Reclaimed, VerifyResult
+
+RECONNECT_US = 10 * SECOND
+"""The time that a worker may need to renew its lease after an outage."""
+MAX_RECLAIM_GAP_US = 12 * SECOND
+"""A longer pause between two runs of `Reclaim` may have been an outage in which a lease of 30 seconds has expired."""
 
 EXIT_CAUSE_WAIT_US = 50 * MS
 """The time to wait for a supervisor to report why a worker process exited, before requeuing that worker's jobs."""
@@ -89,7 +94,8 @@ class Reclaim(msgspec.Struct):
     worker that could not renew its own lease requeues nothing until the others have had time to renew theirs.
 
     A new worker cannot know whether an outage has just ended. It waits in the same way, but only if an expired lease
-    belongs to a worker whose jobs may still be running.
+    belongs to a worker whose jobs may still be running. So does a worker whose own lease is so long that it has missed
+    no renewal, if this task has failed or was held up.
     """
 
     name = "reclaim"
@@ -100,8 +106,12 @@ class Reclaim(msgspec.Struct):
     renew: Callable[[], None]
     notify_work: NotifyWork
     emit: Emitter
+    clock: Clock
     is_sparing_jobs: bool = False
     """Whether the last run left jobs with an expired lease alone, because they may still be running."""
+    _answered_at: int = FAR_PAST
+    """When the store answered the previous run, or `FAR_PAST` if it did not."""
+    _answering_since: int = FAR_PAST
 
     @property
     def every_us(self) -> int:
@@ -111,12 +121,26 @@ class Reclaim(msgspec.Struct):
         if (contact := self.contact()) is None:
             self.renew()
             return min(self.heartbeat_us, self.every_us)
-        left_us = max(self.heartbeat_us, self.lease_us // 3) - contact.duration_us
-        self.is_sparing_jobs = left_us > 0 and store.has_jobs_in_outage_grace()
-        if self.is_sparing_jobs or (left_us > 0 and contact.follows_outage):
+        wait_us = max(self.heartbeat_us, self.lease_us // 3)
+        spare_us = self._spare_us(store, wait_us, contact)
+        self.is_sparing_jobs = spare_us > 0
+        left_us = max(spare_us, wait_us - contact.duration_us if contact.follows_outage else 0)
+        if left_us > 0:
             return min(left_us, self.every_us)
         report_reclaimed(store.reclaim_expired(), "its lease has lapsed", self.notify_work, self.emit)
         return None
+
+    def _spare_us(self, store: Store, wait_us: int, contact: StoreContact) -> int:
+        """Return how much longer to wait for overdue workers whose jobs may still be running."""
+        answered_at, self._answered_at = self._answered_at, FAR_PAST
+        their_lease_us = store.longest_lease_in_outage_grace()
+        now = self._answered_at = self.clock.steady()
+        if now - answered_at > MAX_RECLAIM_GAP_US:
+            self._answering_since = now
+        if not their_lease_us:
+            return 0
+        wait_us = max(wait_us, min(their_lease_us // 3, RECONNECT_US))
+        return wait_us - min(contact.duration_us, now - self._answering_since)
 
 
 class ReclaimLocal(msgspec.Struct):

@@ -254,4 +254,5 @@ def _reclaim_task(parts: WorkerParts) -> Reclaim:
         heartbeat_thread.check_session,
         parts.notify_work,
         parts.emit,
+        clock,
     )

@@ -406,10 +406,10 @@ def test_only_overdue_worker_that_outlasts_its_lease_and_holds_jobs_is_in_its_ou
     bed.advance(LEASE_US)
     holder = Worker(store, outlasts_lease=True)
     holder.take()
-    assert not store.has_jobs_in_outage_grace()
+    assert store.longest_lease_in_outage_grace() == 0
 
     bed.advance(LEASE_US)
-    assert store.has_jobs_in_outage_grace()
+    assert store.longest_lease_in_outage_grace() == LEASE_US
 
     assert holder.renew().live
-    assert not store.has_jobs_in_outage_grace()
+    assert store.longest_lease_in_outage_grace() == 0

@@ -115,9 +115,9 @@ class SessionMethods(StoreMethods):
         ]
 
     @retry_transient
-    def has_jobs_in_outage_grace(self) -> bool:
+    def longest_lease_in_outage_grace(self) -> int:
         with self._db.single_read() as tx:
-            return bool(tx.all("reclaim_in_outage_grace"))
+            return max((int(lease_us) for (lease_us,) in tx.all("reclaim_in_outage_grace")), default=0)
 
     @retry_transient
     def _lapsed_sessions(self) -> list[bytes]:

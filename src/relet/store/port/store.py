@@ -386,8 +386,8 @@ class Store(
         """Deregister every worker whose lease has expired, and take back its jobs. Uses one transaction per worker."""
         ...
 
-    def has_jobs_in_outage_grace(self) -> bool:
-        """Return whether a worker with `SessionInfo.outlasts_lease` holds jobs, and has not renewed its lease in time."""
+    def longest_lease_in_outage_grace(self) -> int:
+        """Return the longest lease of the overdue workers that hold jobs and have `SessionInfo.outlasts_lease`, or 0."""
         ...
 
     def reclaim(self, session_id: bytes, cause: str) -> Reclaimed | None:

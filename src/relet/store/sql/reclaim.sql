@@ -11,13 +11,12 @@ select distinct r.session_id from relet.running r
 where not exists (select 1 from relet.session s where s.id = r.session_id and s.ended_at is null);
 
 -- name: reclaim_in_outage_grace
--- Return a row if a worker that has not renewed its lease in time may still be running jobs. That includes the last
+-- Return the lease of each worker that has not renewed it in time and may still be running jobs. That includes the last
 -- tenth of a lease, so that none lapses unnoticed between this statement and the search for candidates.
-select 1 from relet.session s
+select s.lease_us from relet.session s
 where s.ended_at is null and s.outlasts_lease = 1 and s.boot = relet.boot()
   and s.lease_until - s.lease_us / 10 <= relet.lease_clock()
-  and exists (select 1 from relet.running r where r.session_id = s.id)
-limit 1;
+  and exists (select 1 from relet.running r where r.session_id = s.id);
 
 -- name: reclaim_lock_session
 -- Lock a session for the whole transaction, and check its lease again under the lock, because a renewal may have come
