@@ -34,13 +34,18 @@ class SimulatedServers:
     def __init__(self, raw: Raw, url: str) -> None:
         self._raw = raw
         raw.execute(f"""
-            create table public.timelines as select unnest(array['relet', 'one', 'two']) as server, 1 as timeline;
+            create table public.timelines as select unnest(array['relet', 'one', 'two']) as server, 1 as timeline, 7 as system;
             create function public.pg_walfile_name(pg_lsn) returns text language sql as $$
                 select lpad(to_hex(timeline), 8, '0') from public.timelines where server = current_setting('application_name') $$;
+            create function public.pg_control_system(out system_identifier integer) language sql as $$
+                select system from public.timelines where server = current_setting('application_name') $$;
             alter database "{urlsplit(url).path[1:]}" set search_path = public, pg_catalog""")
 
     def promote(self, timeline: int, server: str = "relet") -> None:
         self._raw.execute("update public.timelines set timeline = %s where server = %s", (timeline, server))
+
+    def upgrade(self, server: str) -> None:
+        self._raw.execute("update public.timelines set timeline = 1, system = 8 where server = %s", (server,))
 
     def set_clock(self, seconds: int) -> None:
         self._raw.execute(
@@ -91,6 +96,21 @@ def test_client_does_not_fall_back_to_the_old_primary_right_after_a_failover(
         hosts.primary()
     clock.advance(TIMELINE_MEMORY_US + 1)
     assert hosts.primary() == one
+
+
+def test_upgraded_server_is_accepted_as_soon_as_the_former_primary_is_gone(
+    servers: SimulatedServers, url: str, proxy: PostgresProxy
+):
+    one, two = server(url, "one"), server(proxy.url, "two")
+    servers.promote(2, "two")
+    servers.upgrade("one")
+    hosts = Hosts((one, two), ManualClock())
+    until(lambda: hosts.primary() == two)
+    proxy.refuse()
+    hosts.suspect_failover()
+
+    assert hosts.primary() == one
+    assert not hosts.is_superseded(1)
 
 
 @pytest.mark.slow

@@ -39,7 +39,7 @@ TIMELINE_MEMORY_US = 2 * REFRESH_US
 """How long to keep rejecting older primaries after the newest primary has disappeared.
 
 Each failover increases PostgreSQL's timeline number, so a server with a lower number than the highest one seen is
-outdated. That number must be forgotten eventually, because pg_upgrade resets it to 1.
+outdated. That number must be forgotten eventually, because a server may have been restored to an earlier timeline.
 """
 
 UNKNOWN = 0
@@ -63,6 +63,10 @@ class Hosts:
         PostgreSQL increases the timeline number at each failover.
         """
         self._pending: set[Address] = set()
+        self._systems: dict[Address, int] = {}
+        """The system identifier of each writable host. A primary and its standbys have the same one."""
+        self._system = UNKNOWN
+        """The identifier of the system that has the highest timeline."""
         self._highest_timeline = UNKNOWN
         self._highest_seen_at = self._refresh_at = clock.steady()
 
@@ -120,17 +124,36 @@ class Hosts:
                 self._query_host(server)
 
     def _query_host(self, server: Address) -> None:
+        system = UNKNOWN
         try:
             with closing(probe(server, "read-write")) as connection:
                 answer = timeline_of(connection)
+                with _if_supported():
+                    system = _query_number(connection, failover_statement("system_identifier"))
         except Exception as error:  # noqa: BLE001  Another thread is waiting for the outcome.
             answer = error
         with self._changed:
             self._answers[server] = answer
+            self._systems[server] = system
             self._pending.discard(server)
             if isinstance(answer, int) and answer >= self._highest_timeline:
-                self._highest_timeline, self._highest_seen_at = answer, self._clock.steady()
+                self._follow(answer, system)
+            if not self._pending and self._known_primary() is None:
+                self._follow_new_system()
             self._changed.notify_all()
+
+    def _follow(self, timeline: int, system: int) -> None:
+        self._highest_timeline, self._system, self._highest_seen_at = timeline, system, self._clock.steady()
+
+    def _follow_new_system(self) -> None:
+        """Accept a writable host of another system, as pg_upgrade leaves it. Its timelines begin at 1 again."""
+        others = [
+            (answer, system)
+            for server, answer in self._answers.items()
+            if isinstance(answer, int) and (system := self._systems[server]) not in (UNKNOWN, self._system)
+        ]
+        if others and self._system != UNKNOWN:
+            self._follow(*max(others))
 
     def _raise_no_primary(self) -> NoReturn:
         reasons = "; ".join(f"{server.host}: {self._reason(server)}" for server in self._servers)

@@ -14,6 +14,10 @@ where current_setting('synchronous_standby_names') <> '';
 -- at the promotion instead of at the next checkpoint.
 select ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8;
 
+-- name: system_identifier
+-- Return the number that `initdb` has drawn for this server, or for the one from which it was copied.
+select system_identifier from pg_control_system();
+
 -- name: timeline_known
 -- Return the timeline of the primary whose clock was used to write the current leases.
 select coalesce((select d.at from relet.done_last d where d.what = 'timeline'), 1);
