@@ -199,6 +199,8 @@ def test_doctor_rates_each_postgres_health_reading_with_the_right_severity(shop:
     assert judged(check_postgres, max_connections=100, role_limit=12, role_connections=7)["connection limit"] == "note"
     assert judged(check_postgres, max_connections=100, role_limit=90, role_connections=7)["connection limit"] == "ok"
     assert judged(check_postgres, oldest_transaction_us=2 * HOUR)["transactions"] == "warning"
+    assert judged(check_postgres, oldest_snapshot=(7, "analyst", 200_000))["transactions"] == "note"
+    assert "transactions" not in judged(check_postgres, oldest_snapshot=(7, "analyst", 200))
     assert judged(check_postgres, notifications_percent=50)["notifications"] == "warning"
     assert "notifications" not in judged(check_postgres, notifications_percent=49)
     assert judged(check_engine, engine="postgresql", read_only=True)["engine"] == "bad"

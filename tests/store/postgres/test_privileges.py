@@ -360,3 +360,21 @@ def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: R
 
         assert migrate_postgres(url) == 1
         worker.execute("select relet.sweep_retired(1), relet.listen_out()")
+
+
+def test_worker_sees_the_connections_and_the_old_snapshot_of_another_role(url: str, raw: Raw, create_role: CreateRole):
+    migrate_postgres(url)
+    analyst, worker = create_role("select"), create_role(WORKER)
+    with (
+        psycopg.connect(url, user=analyst, autocommit=True) as report,
+        closing(open_postgres(f"{url}?user={worker}")) as store,
+    ):
+        report.execute("begin isolation level repeatable read; select")
+        for _ in range(20):
+            raw.execute("select pg_current_xact_id()")
+        facts = store.insights.health()
+
+        pid, role, age = facts["oldest_snapshot"]
+        assert (pid, role) == (report.info.backend_pid, analyst)
+        assert age >= 20
+        assert facts["connections"] >= 3

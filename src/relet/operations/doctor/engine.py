@@ -25,6 +25,8 @@ NOTIFICATION_QUEUE_FULL_PERCENT = 50
 
 The SQL function `may_ring` in the store's schema applies this threshold.
 """
+OLD_SNAPSHOT_TRANSACTIONS = 100_000
+"""PostgreSQL hides since when another role's transaction is open, so its age is measured in later transactions."""
 _SEE_NODES = "relet cluster health"
 ALEMBIC_CHECK = "alembic"
 
@@ -210,6 +212,10 @@ def _check_old_snapshot(context: DoctorInput) -> Findings:
     if oldest and oldest > 3600 * SECOND:
         message = f"a transaction has been open for {format_us(oldest)}: vacuum cannot remove dead rows"
         yield warning("transactions", message, "find it in pg_stat_activity and end it")
+    elif (snapshot := context.health.get("oldest_snapshot")) and snapshot[2] > OLD_SNAPSHOT_TRANSACTIONS:
+        pid, role, age = snapshot
+        message = f"a transaction of {role} has outlasted {age:,} others: vacuum cannot remove dead rows"
+        yield note("transactions", message, f"end it, unless it is a backup: select pg_terminate_backend({pid})")
 
 
 def check_nodes(context: DoctorInput) -> Findings:

@@ -15,6 +15,7 @@ from relet.operations.doctor.engine import (
     check_postgres,
     schema_finding,
 )
+from relet.operations.doctor.exposure import check_outbox_exposure, check_store_exposure
 from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, DoctorInput, Findings, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
@@ -31,6 +32,8 @@ from relet.store.schema import SchemaState
 CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_engine,
     check_postgres,
+    check_store_exposure,
+    check_outbox_exposure,
     check_alembic,
     check_clock,
     check_nodes,

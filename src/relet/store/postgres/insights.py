@@ -38,6 +38,7 @@ class PostgresInsights(RelationalInsights):
         `notifications_percent` (how full the server's notification queue is), `logical_replication` (whether it covers
         the jobs) and `has_alembic` (whether Alembic's version table is in the same database). For a pooler,
         `keeps_statements` and `has_listen_url` tell whether statements stay prepared and whether `listen_url` is set.
+        `oldest_snapshot` and `public_access` are the results of the statements that are named after them.
         """
         can_listen = self._receives_notifications()
         with self._postgres.read() as tx:
@@ -49,6 +50,8 @@ class PostgresInsights(RelationalInsights):
             missing_privileges = [
                 privilege for (privilege,) in tx.all("engine_lacks", schema=self._postgres.address.schema)
             ]
+            oldest_snapshot = next(iter(tx.all("engine_oldest_snapshot")), None)
+            public_access = tx.all("engine_public_access", schema=self._postgres.address.schema)
             has_alembic = tx.all("catalog_has_alembic")[0][0]
             is_replicated = tx.all("engine_is_replicated")[0][0]
         return {
@@ -62,6 +65,8 @@ class PostgresInsights(RelationalInsights):
             "role_limit": role_limit,
             "role_connections": role_connections,
             "oldest_transaction_us": oldest_us,
+            "oldest_snapshot": oldest_snapshot,
+            "public_access": public_access,
             "missing_privileges": missing_privileges,
             "pooled": self._postgres.pooled,
             "keeps_statements": keeps_statements,

@@ -2,13 +2,43 @@
 
 -- name: engine_facts
 -- Return the server's version, durability settings, database size, connection limit and count, the age of the oldest
--- open transaction in microseconds, and the percentage of the notification queue in use.
+-- open transaction in microseconds, and the percentage of the notification queue in use. PostgreSQL hides the type and
+-- the times of another role's session.
 select current_setting('server_version'), current_setting('synchronous_commit'), current_setting('fsync'),
        pg_database_size(current_database())::int8, current_setting('max_connections')::int8,
-       (select count(*)::int8 from pg_stat_activity where backend_type = 'client backend'),
+       (select count(*)::int8 from pg_stat_activity
+        where coalesce(backend_type, 'client backend') = 'client backend' and datid is not null and usesysid is not null),
        (select (extract(epoch from clock_timestamp() - min(a.xact_start)) * 1000000)::int8
         from pg_stat_activity a where a.datname = current_database() and a.pid <> pg_backend_pid()),
        (pg_notification_queue_usage() * 100)::int8;
+
+-- name: engine_oldest_snapshot
+-- Return the process id and the role of the session that holds back vacuum the most, and by how many transactions. Any
+-- role can see that.
+select a.pid::int8, a.usename::text, greatest(age(a.backend_xmin), age(a.backend_xid))::int8
+from pg_stat_activity a
+where a.datname = current_database() and a.usename is not null and a.pid <> pg_backend_pid()
+  and coalesce(a.backend_xmin, a.backend_xid) is not null
+order by 3 desc limit 1;
+
+-- name: engine_public_access
+-- Return the tables and views of a schema, or of all schemas for '', that PUBLIC or a role of Supabase's Data API can
+-- reach. Row-level security keeps a role out, unless a policy admits it. This also runs through the application's ORM.
+select quote_ident(n.nspname), quote_ident(c.relname), cast(root.relname as text), r.name, bool_or(p.writes)
+from pg_catalog.pg_class c
+    join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+    join pg_catalog.pg_class root on root.oid = coalesce(cast(pg_partition_root(c.oid) as oid), c.oid)
+    cross join (select cast(rolname as text), oid from pg_catalog.pg_roles where rolname in ('anon', 'authenticated')
+                union all select 'public', 0) as r (name, id)
+    cross join (values (false, 'select', 'select'), (true, 'insert, update', 'delete')) as p (writes, on_column, on_table)
+where cast(:schema as text) in ('', n.nspname) and c.relkind in ('r', 'p', 'v')
+  and has_schema_privilege(r.name, n.oid, 'usage')
+  and (has_any_column_privilege(r.name, c.oid, p.on_column) or has_table_privilege(r.name, c.oid, p.on_table))
+  and (not c.relrowsecurity or exists (
+      select from pg_catalog.pg_policy y
+      where y.polrelid = c.oid and y.polpermissive and (0 = any(y.polroles) or r.id = any(y.polroles))
+        and (y.polcmd = '*' or (y.polcmd <> 'r') = p.writes)))
+group by 1, 2, 3, 4;
 
 -- name: engine_role_limit
 -- Return the lower of the connection limits of the role and the database, and how many connections count against it.
