@@ -199,7 +199,7 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         false_starts=holder_options.false_starts,
         merged_reruns=merged_reruns,
         events_since_at=holder_options.events_since_at,
-        merged_at=None if new_options.outbox_at else min(holder.now, time_of_id(job.id)),
+        merged_at=None if new_options.outbox_at else min(holder.now, new_options.merged_at or time_of_id(job.id)),
     )
     decrypt = job.decrypt or str
     if holder_options.code_wait is not None and decrypt(job.args) == decrypt(holder.args):

@@ -5,6 +5,7 @@ All other modules get these from here and not from the operating system, so that
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import time
@@ -150,6 +151,18 @@ class Ids:
         The id is never derived from the host, the process id or a name, because those can be reused.
         """
         return self._bits(128).to_bytes(16, "big")
+
+
+def derived_id(at: int, *parts: object) -> bytes:
+    """Return a job id with the time `at`, which is the same whenever the arguments are.
+
+    It is a UUIDv7 whose other 74 bits are a hash. Receipts and other services remember these ids, so every release must
+    compute the same ones. The parts must be strings or integers.
+    """
+    from hashlib import sha256  # It is slow to import, and only workers need it.
+
+    bits = int.from_bytes(sha256(json.dumps([at, *parts]).encode()).digest())
+    return _uuid7((at // MS) << 12 | bits >> 244, 2 << 62 | bits % 2**62)
 
 
 def _uuid7(tick: int, tail: int) -> bytes:

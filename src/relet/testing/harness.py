@@ -164,7 +164,8 @@ class Harness:
     def _fire_due(self) -> list[str]:
         fired: list[str] = []
         skipped: set[str] = set()
-        while (scan := self._store.fire_due(self._ids.jobs, FIRE_BATCH_SIZE, skipped)).looked:
+        # The clock stands still, so only fresh ids keep the jobs in the order of their creation.
+        while (scan := self._store.fire_due(self._ids.jobs, FIRE_BATCH_SIZE, skipped, derive_ids=False)).looked:
             fired += [firing.schedule for firing in scan.fired]
             skipped |= set(scan.left)
         return sorted(fired)

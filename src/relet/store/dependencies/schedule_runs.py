@@ -7,6 +7,9 @@ Two rules keep the runs apart nevertheless:
 - A run is not unblocked while an older run is unfinished. One index lookup shows that, even in a large backfill.
 - A retried run waits for the run in progress, which may be newer. Finding that run reads all unfinished runs.
 
+"Older" goes by id, and the id of a due run has its due time. If such a run is created late, a triggered or backfilled run
+may be in progress with a newer id, so it waits for that too.
+
 A run never waits for a run that is waiting for it, such as a flow whose child job depends on it.
 
 The functions here are generators that yield SQL statements and do no I/O.
@@ -14,11 +17,12 @@ The functions here are generators that yield SQL statements and do no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 import msgspec
 
+from relet.job.stored_texts import DUE
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.next_runs import wait_for_run
 from relet.store.dependencies.waits import waits_for
@@ -64,24 +68,25 @@ def keep_behind_run_in_progress(job_ids: Iterable[bytes]) -> SqlScript[set[bytes
     return delayed
 
 
-def _by_schedule(job_ids: Iterable[bytes]) -> SqlScript[dict[str, list[bytes]]]:
-    """Group runs by their schedule, oldest first. Leave out the schedules that allow overlap."""
-    runs: dict[str, list[bytes]] = {}
+def _by_schedule(job_ids: Iterable[bytes]) -> SqlScript[dict[str, dict[bytes, str]]]:
+    """Group runs by their schedule, oldest first, each with its cause. Leave out the schedules that allow overlap."""
+    runs: dict[str, dict[bytes, str]] = {}
     rows = yield SqlStep("firing_schedule", [{"job_id": job_id} for job_id in job_ids], fetch=True)
-    for name, job_id, definition in sorted(rows):
+    for name, job_id, definition, cause in sorted(rows):
         # An unreadable definition must not make the end of a job fail.
         with suppress(msgspec.MsgspecError):
             if msgspec.json.decode(definition, type=_Definition).overlap != "allow":
-                runs.setdefault(name, []).append(job_id)
+                runs.setdefault(name, {})[job_id] = cause
     return runs
 
 
-def _chain_runs(schedule: str, runs: Sequence[bytes]) -> SqlScript[set[bytes]]:
+def _chain_runs(schedule: str, runs: Mapping[bytes, str]) -> SqlScript[set[bytes]]:
     """Make each run wait for the one before it, and the first for an older run. Return those that got a dependency."""
-    rows = yield SqlStep("firing_oldest", [{"schedule": schedule, "job_id": runs[0]}], fetch=True)
+    first = min(runs)
+    rows = yield SqlStep("firing_oldest", [{"schedule": schedule, "job_id": first}], fetch=True)
     older = [job_id for (job_id,) in rows]
-    if older and (yield from waits_for(older, runs[0])):
-        # The oldest run cannot go first, so only a run that is in progress can be in the way.
+    if (yield from waits_for(older, first)) if older else runs[first] == DUE:
+        # No older run can go first, so only a run that is in progress can be in the way.
         older = yield from _unblocked_runs(schedule, runs)
     ahead = [*older, *runs]
     delayed: set[bytes] = set()

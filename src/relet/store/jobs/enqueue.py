@@ -133,21 +133,21 @@ def _write_remaining(
     own transaction (`external=True`), the positions are assigned only after the commit.
     """
     gated = [job for job in jobs if job.waits and not job.after and job.options.unique is None]
-    rows = [waiting_params(job) for job in gated]
+    rows = [waiting_params(job, position) for position, job in enumerate(gated)]
     yield SqlStep("enqueue_job", rows)
     yield SqlStep("enqueue_waiting", rows)
     answers |= {job.id: Enqueued(job.id, True) for job in gated}
     key_owners = KeyOwners(jobs, ChainMap(replaced, answers))
     parents_by_key: dict[tuple[str, str], list[bytes]] = {}
     unlinked: list[NewJob] = []
-    for job in jobs:
+    for position, job in enumerate(jobs):
         if job.id not in answers:
             # Writing a job with a unique key may include a search for dependency cycles.
             # That search must see the batches and order keys of this call's earlier jobs, so save them first.
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
-            answers[job.id] = yield from _write_waiting_job(key_owners.with_actual_parents(job))
+            answers[job.id] = yield from _write_waiting_job(key_owners.with_actual_parents(job), position)
             if job.on_conflict == "replace" and answers[job.id].created:
                 replaced |= yield from _parents_replaced_by(job, parents_by_key.get(key_of(job), ()), answers)
         if job.is_parent and job.options.unique is not None:
@@ -283,12 +283,12 @@ class KeyOwners:
                 yield answer.job_id
 
 
-def _write_waiting_job(job: NewJob) -> SqlScript[Enqueued]:
+def _write_waiting_job(job: NewJob, position: int) -> SqlScript[Enqueued]:
     # Store the job as waiting, without checking yet whether it can run.
     # Its limits and dependencies, which may be jobs from earlier enqueues, are checked after the commit.
     if job.options.unique is not None:
-        return (yield from enqueue_unique(job))
-    params = waiting_params(job)
+        return (yield from enqueue_unique(job, position))
+    params = waiting_params(job, position)
     yield SqlStep("enqueue_job", [params])
     yield SqlStep("enqueue_waiting", [params])
     yield SqlStep("enqueue_edge", edge_params_of(job))

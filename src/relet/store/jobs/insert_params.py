@@ -36,9 +36,13 @@ def job_params(job: NewJob) -> dict[str, Any]:
     }
 
 
-def waiting_params(job: NewJob) -> dict[str, Any]:
-    """Return the parameters of a new job that starts in `waiting`, including its number of parents."""
-    return job_params(job) | {"edges": len(job.after)}
+def waiting_params(job: NewJob, position: int = 0) -> dict[str, Any]:
+    """Return the parameters of a new job that starts in `waiting`, including its number of parents.
+
+    Jobs that begin to wait at the same time are admitted by id. The ids of a flow's children have no order, so their
+    `position` in the call takes its place.
+    """
+    return job_params(job) | {"edges": len(job.after), "n": position if job.options.flow else 0}
 
 
 def edge_params_of(job: NewJob) -> list[dict[str, Any]]:

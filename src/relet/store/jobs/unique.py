@@ -90,12 +90,12 @@ def unique_key_params(job: NewJob) -> dict[str, Any]:
     return {"new_id": job.id} | key_range(job.task, job.options.unique or "")
 
 
-def enqueue_unique(job: NewJob) -> SqlScript[Enqueued]:
+def enqueue_unique(job: NewJob, position: int = 0) -> SqlScript[Enqueued]:
     """Insert a job that has a unique key, or reuse the existing job with that key.
 
     Raises UniqueConflict and Contended.
     """
-    params = [waiting_params(job) | unique_key_params(job)]
+    params = [waiting_params(job, position) | unique_key_params(job)]
     for _ in range(MAX_KEY_ATTEMPTS):
         if (yield from _try_insert_with_key(job, params)):
             return Enqueued(job.id, True)

@@ -105,10 +105,13 @@ class SchedulePort(Protocol):
         """
         ...
 
-    def fire_due(self, ids: Callable[[int], list[bytes]], limit: int, skip: Collection[str] = ()) -> FiringRound:
+    def fire_due(
+        self, ids: Callable[[int], list[bytes]], limit: int, skip: Collection[str] = (), *, derive_ids: bool = True
+    ) -> FiringRound:
         """Create the jobs of up to `limit` due schedules, exactly once per due time.
 
-        `ids` generates the new job ids. Dormant routines and the schedules named in `skip` are skipped.
+        A job's id follows from the store, the schedule and the due time, unless `derive_ids` is false. `ids` generates
+        the other job ids. Dormant routines and the schedules named in `skip` are skipped.
         """
         ...
 

@@ -45,7 +45,7 @@ create sequence relet.event_seq as bigint;
 -- What was enqueued. The job's state is not here: it is the one table of the next six that has a row for the job. The
 -- table is partitioned by the day on which the id was created, so that retention can drop whole days.
 create table relet.job (
-    id uuid not null primary key,       -- A UUIDv7, so ids sort by their time of creation.
+    id uuid not null primary key,       -- A UUIDv7 with the time of creation, the due time, or its flow's time.
     task text collate "C" not null,
     queue text collate "C" not null,
     priority integer not null,

@@ -14,6 +14,7 @@ from relet.job.job import After, Fired, NewJob, ParentEnd
 from relet.job.stored_texts import DUE, KEPT_UP, TRIAL
 from relet.rules.schedules.firing import FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
 from relet.rules.schedules.schedule import Mode, Schedule
+from relet.runtime.clock import derived_id
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection
@@ -43,7 +44,7 @@ class PlannedRun(NamedTuple):
     def planned(self) -> bool:
         """Whether a due time of the schedule has started this run, as opposed to a trigger or a backfill.
 
-        Only such runs get the schedule's random start delay.
+        Only such runs get the schedule's random start delay, and an id that follows from their due time.
         """
         return self.cause in (DUE, TRIAL)
 
@@ -54,7 +55,7 @@ class _Planned(NamedTuple):
 
 
 def fire_due_schedules(
-    ids: MakeIds, leave: Collection[str], tx: Tx, selection: Selection
+    ids: MakeIds, leave: Collection[str], tx: Tx, selection: Selection, *, derive_ids: bool
 ) -> tuple[FiringRound, list[NewJob]]:
     """Lock the schedules that are due, and enqueue their jobs.
 
@@ -62,7 +63,7 @@ def fire_due_schedules(
     schedules that raised errors earlier.
     """
     due = [name for (name,) in tx.all("schedule_due", limit=selection.read_limit + len(leave)) if name not in leave]
-    return check_schedules(tx, selection.take(due, "schedule"), ids)
+    return check_schedules(tx, selection.take(due, "schedule"), ids, derive_ids=derive_ids)
 
 
 def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
@@ -78,7 +79,9 @@ def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
     )
 
 
-def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, list[NewJob]]:
+def check_schedules(
+    tx: Tx, names: Sequence[str], ids: MakeIds, *, derive_ids: bool
+) -> tuple[FiringRound, list[NewJob]]:
     """Create the jobs for each of these schedules that is due. Return a summary and the new jobs.
 
     The caller must have locked the schedules.
@@ -90,7 +93,8 @@ def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringR
     planned, unreadable = _plan_firings(tx, [row for row in rows if row.disabled_at is None], now)
     _write_progress(tx, planned, now)
     trials, recovered = _plan_trials(tx, [row for row in rows if row.disabled_at is not None], now)
-    jobs = fire(tx, [*(run for each in planned for run in _planned_runs(each)), *trials], ids)
+    runs = [*(run for each in planned for run in _planned_runs(each)), *trials]
+    jobs = fire(tx, runs, _derived_ids(tx, runs, ids) if derive_ids and runs else ids(len(runs)))
     passed = tuple((row.definition.name, due_at, because) for row, plan in planned for due_at, because in plan.passed)
     waiting = tuple(row.definition.name for row, plan in planned if plan.progress.pending_at is not None)
     not_done = (*dormant, *waiting, *(name for name, _ in unreadable))
@@ -232,7 +236,7 @@ def _planned_runs(planned: _Planned) -> list[PlannedRun]:
     return [PlannedRun(row, at, plan.missed if n == 0 else 0, cause) for n, at in enumerate(plan.fire)]
 
 
-def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "firing_new") -> list[NewJob]:
+def fire(tx: Tx, runs: Sequence[PlannedRun], ids: Sequence[bytes], statement: str = "firing_new") -> list[NewJob]:
     """Enqueue one job for each of these planned runs of periodic tasks, and return the new jobs.
 
     A run is skipped if its task already has a job for the same scheduled time. Raises Refused if a job's queue is
@@ -240,7 +244,7 @@ def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "fir
     """
     if not runs:
         return []
-    runs_with_ids = list(zip(runs, ids(len(runs)), strict=True))
+    runs_with_ids = list(zip(runs, ids, strict=True))
     rows = [
         {"schedule": run.row.definition.name, "due_at": run.due_at, "job_id": job_id, "cause": run.cause}
         for run, job_id in runs_with_ids
@@ -258,6 +262,21 @@ def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "fir
     return jobs
 
 
+def _derived_ids(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds) -> list[bytes]:
+    """Return the id for each run's job.
+
+    A store that was restored from a backup reaches its due times again. Their jobs get the same ids as before, so that
+    receipts and other services recognize the repeat. A continuous schedule has no due times, and gets fresh ids.
+    """
+    ((origin,),) = tx.all("origin")
+    derived = [derived_id(run.due_at, origin, run.row.definition.name) for run in runs]
+    # A job can outlive the record of its firing, and its due time comes again if the clock is then set back.
+    taken = {job_id for job_id, _ in tx.each("job_options", [{"job_id": job_id} for job_id in derived])}
+    return [
+        job_id if run.planned and job_id not in taken else ids(1)[0] for run, job_id in zip(runs, derived, strict=True)
+    ]
+
+
 def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) -> NewJob:
     """Build the job for one run of a schedule.
 
@@ -269,7 +288,8 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) 
     if before is not None and before.options.fire is not None:
         previous = before.options.fire.due_at
     is_sequential = schedule.overlap != "allow" and schedule.mode is not Mode.CONTINUOUS
-    predecessor = before.id if before is not None else live[-1] if live else None
+    # A run that is created late has an older id than a run that was triggered or backfilled since its due time.
+    ahead = [before.id] if before is not None else [*[other for other in live if other < job_id][-1:], *live[-1:]]
     start_at = schedule.rule.start_at(schedule.name, run.due_at) if schedule.rule is not None and run.planned else None
     # Expiry and deadline count from the moment when the run may start, so that the jitter does not use them up.
     delay_us = 0 if start_at is None else max(0, start_at - now)
@@ -284,5 +304,5 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) 
         # If the arguments are encrypted, the job requires a worker that has their encryption key.
         needs_for(schedule.args, schedule.needs),
         run_at=start_at,
-        after=(After(predecessor, ParentEnd.END),) if is_sequential and predecessor is not None else (),
+        after=tuple(After(other, ParentEnd.END) for other in sorted(set(ahead))) if is_sequential else (),
     )

@@ -165,25 +165,23 @@ class ScheduleMethods(StoreMethods, ABC):
         with self._db.read() as tx:
             return next_check_at(tx)
 
-    def fire_due(self, ids: MakeIds, limit: int, skip: Collection[str] = ()) -> FiringRound:
-        fire_selected = partial(fire_due_schedules, ids, skip)
+    def fire_due(self, ids: MakeIds, limit: int, skip: Collection[str] = (), *, derive_ids: bool = True) -> FiringRound:
+        fire_selected = partial(fire_due_schedules, ids, skip, derive_ids=derive_ids)
+
+        def together() -> list[tuple[FiringRound, list[NewJob]]]:
+            with self._db.write() as tx:
+                newly_disabled = take_newly_disabled(tx, Selection())
+                result, jobs = fire_selected(tx, Selection(limit))
+            return [(result._replace(disabled=newly_disabled), jobs)]
 
         def separately() -> list[tuple[FiringRound, list[NewJob]]]:
             newly_disabled = self._write_batch("disabled schedules", take_newly_disabled)
             rounds = self._write_batch("due schedules", fire_selected, limit)
             return [*rounds, *((FiringRound(disabled=batch), []) for batch in newly_disabled)]
 
-        rounds = self.isolation.with_fallback("fire", partial(self._fire_together, ids, limit, skip), separately)
+        rounds = self.isolation.with_fallback("fire", together, separately)
         self._resolve_after_commit([job for _, jobs in rounds for job in jobs])
         return merge_rounds([round_ for round_, _ in rounds])
-
-    def _fire_together(
-        self, ids: MakeIds, limit: int, leave: Collection[str]
-    ) -> list[tuple[FiringRound, list[NewJob]]]:
-        with self._db.write() as tx:
-            newly_disabled = take_newly_disabled(tx, Selection())
-            result, jobs = fire_due_schedules(ids, leave, tx, Selection(limit))
-        return [(result._replace(disabled=newly_disabled), jobs)]
 
     @retry_transient
     def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
@@ -198,7 +196,7 @@ class ScheduleMethods(StoreMethods, ABC):
             if refusal:
                 return TriggerAnswer(None, refusal)
             run = PlannedRun(stored, unused_due_time(tx, stored.definition, now), 0, f"triggered by {storable(by)}")
-            jobs = fire(tx, [run], lambda _: [job_id])
+            jobs = fire(tx, [run], [job_id])
             seen = encode_seen_successes(stored.definition, read_success_counts(tx, stored.definition.depends_on))
             tx.run("schedule_fired", schedule=schedule, seen=seen)
         self._resolve_after_commit(jobs)
@@ -214,7 +212,7 @@ class ScheduleMethods(StoreMethods, ABC):
             _check_backfill(stored, start_at, end_at, now)
             plan = _plan_backfill(tx, stored.definition, start_at, end_at, limit)
             runs = [PlannedRun(stored, at, 0, f"{BACKFILL_PREFIX}{storable(by)}") for at in plan.fire]
-            jobs = fire(tx, runs, ids, "firing_backfill")
+            jobs = fire(tx, runs, ids(len(runs)), "firing_backfill")
             _reduce_missed_count(tx, stored, plan.fire)
         self._resolve_after_commit(jobs)
         return BackfillResult(fired_by(jobs), plan.had, plan.next_at)

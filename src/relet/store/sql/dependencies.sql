@@ -2,14 +2,15 @@
 -- The edge is "open" until it has an `outcome`. See `dependencies/consequences.py` for the lock order.
 
 -- name: enqueue_waiting
--- Insert the `waiting` row of a job that has dependencies, provided that the job exists and has no state row yet.
+-- Insert the `waiting` row of a job that has dependencies, provided that the job exists and has no state row yet. It
+-- counts as having arrived `:n` microseconds later.
 insert into relet.waiting (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                            edges, told, since)
 select j.id, coalesce(:run_at, case when :delay_us > 0 then relet.now_us() + :delay_us end), j.queue, -j.priority, j.task,
        j.needs, :flags, 0, 0, 0, 0, 0,
        -- An order key counts as one more edge, and the job's dependencies are not resolved (`told` = 2) until it is
        -- first for that key.
-       :edges + (:flags & 4096) / 4096, case when :flags & 4096 = 0 then 0 else 2 end, relet.now_us()
+       :edges + (:flags & 4096) / 4096, case when :flags & 4096 = 0 then 0 else 2 end, relet.now_us() + :n
 from relet.job j
 where j.id = :id
   and not exists (select 1 from relet.waiting w where w.job_id = j.id)

@@ -196,8 +196,9 @@ where f.schedule = :schedule and f.job_id is not null and f.ended_at is null
 order by f.job_id;
 
 -- name: firing_schedule
--- Return the schedule that created this job, with its definition, unless it is continuous (index firing_job).
-select f.schedule, f.job_id, s.definition from relet.firing f lookup join relet.schedule s on s.name = f.schedule
+-- Return the schedule that created this job, with its definition and the job's cause, unless it is continuous (index
+-- firing_job).
+select f.schedule, f.job_id, s.definition, f.cause from relet.firing f lookup join relet.schedule s on s.name = f.schedule
 where f.job_id = :job_id and s.mode <> 'continuous';
 
 -- name: firing_oldest

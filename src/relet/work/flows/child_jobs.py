@@ -21,6 +21,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import StepRecord, WriteMode
+from relet.work.flows.child_ids import child_ids
 from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import Recorder
 
@@ -96,7 +97,7 @@ def _without_refusal(row: StepRow) -> StepRow:
 
 async def _write_children(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> None:
     batch = NewBatch(app.ids.job(), f"{flow.run.claim.task}: {rows[0].name}")
-    jobs = [_as_child(job, batch, flow.run.claim.job_id) for job in build_jobs(calls, app.ids.jobs(len(calls)))]
+    jobs = [_as_child(job, batch, flow.run.claim.job_id) for job in build_jobs(calls, await child_ids(flow, rows))]
     if flow.run.registered.spec.flow == "undo":
         jobs = [_without_order_key(job, flow.run.options.order) for job in jobs]
     _refuse_same_key(jobs)
@@ -109,14 +110,15 @@ async def _write_children(flow: Recorder, app: App, rows: Sequence[StepRow], cal
 
 
 async def _write_started(flow: Recorder, row: StepRow, call: Call[Any]) -> None:
-    app = flow.step_factory.app
-    jobs = build_jobs([call], app.ids.jobs(1))
-    _refuse_own_unique_key(jobs[0], flow)
+    (job,) = build_jobs([call], await child_ids(flow, [row]))
+    _refuse_own_unique_key(job, flow)
+    if job.options.unique is not None:  # Its id does not have the time of this call.
+        job = replace(job, options=replace(job.options, merged_at=flow.journal.now()))
     row = replace(_without_refusal(row), tries=flow.journal.rows[row.name, row.key].tries)
     record = flow.journal.record(replace(row, state=StepState.DONE))
     record = replace(record, writing=WriteMode.START, needs_current_workers=True)
     try:
-        await _save_with_jobs(flow, [record], jobs)
+        await _save_with_jobs(flow, [record], [job])
     except UniqueConflict as error:
         details = msgspec.json.encode((error.key, error.holder)).decode()
         failed = replace(row, state=StepState.FAILED, tries=row.tries + 1, args=details)
