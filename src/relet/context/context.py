@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from contextvars import Token
+from contextvars import ContextVar, Token
 from datetime import UTC, datetime
 from decimal import Decimal
 from types import TracebackType
@@ -39,6 +39,9 @@ from relet.store.port.values import JobProgress, JobUpdate, LogLine, QueuePause
 MESSAGE_CHARS = 4_000
 MAX_LOG_LINES = 10_000
 """The maximum number of log lines that are stored for one run. Further lines are dropped."""
+
+KEY_OVERRIDE: ContextVar[tuple[Context, Callable[[], str]] | None] = ContextVar("relet_key_override", default=None)
+"""A context, and the source of its idempotency key in one part of its work, such as a tool call of an agent."""
 
 
 class ContextBackend(Protocol):
@@ -227,6 +230,10 @@ class Context:
 
         Pass `ctx.idempotency_key` to a service such as a payment API, so that a retry of the job does not charge twice.
         """
+        override = KEY_OVERRIDE.get()
+        return override[1]() if override is not None and override[0] is self else self._own_key()
+
+    def _own_key(self) -> str:
         return str(self.job_id)
 
     @property

@@ -9,39 +9,38 @@ becomes a step.
     async def answer(flow: AsyncFlow, question: str) -> str:
         return (await agent.run(question)).output
 
-Relet finds a step's saved result by the step's position in the agent's run, not by its prompt. So if you deploy new
-instructions, a flow that resumes does not repeat its earlier tool calls.
+Relet finds a step's saved result by the step's position in the agent's run. So if you deploy new instructions or
+another model, a flow that resumes does not repeat its earlier requests and tool calls.
 """
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from hashlib import blake2b
-from typing import Any, ClassVar, cast
-from weakref import WeakKeyDictionary
+from typing import Any, ClassVar
 
 from pydantic_ai import AgentRunResult, RunContext, exceptions
 from pydantic_ai import durable_exec as durable
 from pydantic_ai.agent import EventStreamHandler
-from pydantic_ai.capabilities import WrapRunHandler
-from pydantic_ai.messages import ModelResponse
+from pydantic_ai.capabilities import WrapModelRequestHandler, WrapRunHandler
+from pydantic_ai.messages import ModelResponse, ToolCallPart
 from pydantic_ai.models import Model, ModelRequestContext
-from pydantic_core import to_jsonable_python
 
 from relet.app.tasks.flow import AsyncFlow, Flow
 from relet.context.context import Context, current
 from relet.contrib.pydantic_ai_errors import add_details, provider_errors, rebuild
+from relet.contrib.pydantic_ai_keys import INNER_RUN, InnerRun, default_run_id, tool_call
+from relet.contrib.pydantic_ai_positions import Positions, describe_deps, runs_among, without_round
 from relet.errors import StepFailed, UsageError
 from relet.job.error_matching import OUTAGE_ATTEMPTS
 from relet.job.retry import Retry
 from relet.runtime.clock import DAY, SECOND, Rng
-from relet.work.flows.branches import mark_as_helper_task
+from relet.store.connections.current import RUNNING
+from relet.work.flows.branches import awaited_by_library, library_tasks
+from relet.work.flows.tries import StepTry
 
 __all__ = ["ReletDurability"]
 
@@ -73,6 +72,8 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         codec=durable.JSON_CODEC,
         serialization_failure=lambda error: exceptions.UserError(f"The result of a step must be JSON: {error}"),
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        # Flows share an MCP session. If a step opens it, its asyncio tasks belong to none of them.
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
     )
 
     def __init__(
@@ -88,18 +89,19 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         model = _retry_policy(model_retry)
         tool = _retry_policy(tool_retry)
         self._policies = durable.RoleBasedOperationConfig(model=model, event=tool, capability=tool, tool=tool)
-        self._numbering = _Numbering()
+        self._positions = Positions()
 
     @property
     def in_durable_context(self) -> bool:
         return _current_flow() is not None
 
     def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Retry]:
-        return _StepBackend(self.name, self.default_model_id, self._policies, self._numbering)
+        return _StepBackend(self.name, self.default_model_id, self._policies, self._positions)
 
     def get_default_run_id(self) -> str | None:
-        flow = _current_flow()
-        return None if flow is None else f"{flow.job_id}:{self.name}:{self._numbering.next_run_number(flow, self.name)}"
+        if (flow := _current_flow()) is not None:
+            return self._positions.next_run_id(flow, self.name)
+        return None if (step := _current_step()) is None else default_run_id(step.context)
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         flow = _current_flow()
@@ -107,14 +109,31 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
 
     async def get_run_start_time(self, run_id: str) -> datetime | None:
         flow = _current_flow()
-        return None if flow is None else await flow.now(key=f"{self.name}/{run_id}")
+        return None if flow is None else await flow.now(key=f"{self.name}/{without_round(flow, run_id)}")
 
     async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        # A flow is suspended only when all its asyncio tasks are waiting in calls such as `flow.sleep`.
-        # pydantic-ai runs this hook in an extra asyncio task that merely waits for the agent.
-        # Tell Relet to ignore the current asyncio task, or the flow could never be suspended.
-        mark_as_helper_task()
-        return await super().wrap_run(ctx, handler=handler)
+        # pydantic-ai runs this hook in an asyncio task of its own, and passes its context variables on to the run.
+        step = _current_step()
+        INNER_RUN.set(step and InnerRun(step, self.name, ctx))
+        with library_tasks():
+            return await super().wrap_run(ctx, handler=handler)
+
+    async def wrap_model_request(
+        self, ctx: RunContext[Any], *, request_context: ModelRequestContext, handler: WrapModelRequestHandler
+    ) -> ModelResponse:
+        if (run := INNER_RUN.get()) is not None:
+            return await run.respond(request_context, handler)
+        return await super().wrap_model_request(ctx, request_context=request_context, handler=handler)
+
+    async def wrap_tool_execute(self, ctx: RunContext[Any], *, call: ToolCallPart, **others: Any) -> Any:
+        if (run := INNER_RUN.get()) is not None:
+            scope = run.tool_call(call)
+        elif _current_flow() is not None:
+            scope = awaited_by_library()
+        else:
+            scope = _with_unchanged_key(ctx)
+        with scope:
+            return await super().wrap_tool_execute(ctx, call=call, **others)
 
     async def after_model_request(
         self,
@@ -133,40 +152,6 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         """Return a key for the agent run that includes the job id, since two flows may use the same run id."""
         context = _current_context()
         return context and context.job_id, ctx.run_id
-
-
-class _Numbering:
-    """Numbers the agent runs, model requests and tool calls that occur more than once in a flow.
-
-    The numbers identify their saved results. A resumed flow runs its code from the start, gets the same numbers, and so
-    finds those results.
-    """
-
-    def __init__(self) -> None:
-        self._counts = WeakKeyDictionary[AsyncFlow, Counter[Hashable]]()
-        self._branches = WeakKeyDictionary[AsyncFlow, str]()
-
-    def next_number(self, flow: AsyncFlow, key: Hashable) -> int:
-        """Increment the flow's counter named `key`, and return the new value. The first call returns 1."""
-        counts = self._counts.setdefault(flow, Counter())
-        counts[key] += 1
-        return counts[key]
-
-    def next_run_number(self, flow: AsyncFlow, agent: str) -> int:
-        """Return a sequence number for the agent's next run in this flow.
-
-        Raises UsageError if agents run in several concurrent asyncio tasks. When the flow resumes, those tasks could
-        start in another order and get different numbers.
-        """
-        task = asyncio.current_task()
-        branch = f"{id(task)} {task and task.get_name()}"
-        if self._branches.setdefault(flow, branch) != branch:
-            raise UsageError(
-                f"Agent {agent!r} runs in several branches of this flow (concurrent asyncio tasks). When the flow "
-                "resumes after a wait or a crash, the agent runs may start in another order and get each other's "
-                "saved results. Give each run a stable id: agent.run(…, run_id=str(item.id))."
-            )
-        return self.next_number(flow, agent)
 
 
 @dataclass(frozen=True)
@@ -192,10 +177,10 @@ class _StepRetry(Retry):
 
 class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
     def __init__(
-        self, agent: str, model: str | None, policies: durable.DurableOperationConfig[Retry], numbering: _Numbering
+        self, agent: str, model: str | None, policies: durable.DurableOperationConfig[Retry], positions: Positions
     ) -> None:
         super().__init__(agent_name=agent, default_model_id=model, config=policies)
-        self._numbering = numbering
+        self._positions = positions
 
     def execution_attempt(self) -> int:
         context = _current_context()
@@ -213,14 +198,15 @@ class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
         retry = _StepRetry.of(config)
 
         async def step() -> Any:
-            deps_before = _describe_deps(cache_key)
+            deps_before = describe_deps(cache_key)
             try:
-                payload: Any = await body()
+                with _with_unchanged_key(next(iter(runs_among(cache_key)), None)):
+                    payload: Any = await body()
             except Exception as error:
                 retry.observe(error)
                 add_details(error)
                 raise
-            if _describe_deps(cache_key) != deps_before:
+            if describe_deps(cache_key) != deps_before:
                 current().log(
                     f"The agent's deps changed during the step {name}. A replay skips that step, so the change is lost "
                     "when the flow resumes. Return the data from the tool, or keep it in a database.",
@@ -233,48 +219,19 @@ class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
 
         if (flow := _current_flow()) is None:
             return await body()
-        position = _position_key(operation_id, cache_key).removeprefix(f"{flow.job_id}:")
-        key = f"{position}/{self._numbering.next_number(flow, (name, position))}"
+        step_name, key = self._positions.next_step(flow, operation_id, name, cache_key)
         try:
-            recorded: Any = await flow.step(step, name=name, key=key, retry=retry)
+            with awaited_by_library():
+                recorded: Any = await flow.step(step, name=step_name, key=key, retry=retry)
         except StepFailed as failed:
             model_name = operation_id.model_name if isinstance(operation_id, durable.ModelRequestId) else None
             if (error := rebuild(failed, model_name)) is None:
                 raise
             raise error from failed
-        return json.loads(recorded[_ESCAPED]) if recorded.__class__ is dict and _ESCAPED in recorded else recorded
-
-
-def _position_key(operation: durable.DurableOperationId, inputs: tuple[object, ...]) -> str:
-    """Return the key under which the result of a model request or tool call is saved.
-
-    The key consists of the id of the agent's run, the step number within that run, and the tool call's id. If those are
-    not enough to identify the request or call, a hash of its inputs is added.
-    """
-    runs = [cast("RunContext[Any]", value) for value in inputs if isinstance(value, RunContext)]
-    parts = [part for run in runs for part in (str(run.run_id), str(run.run_step))]
-    details: list[object] = [run.tool_call_id for run in runs if run.tool_call_id]
-    if not runs or isinstance(operation, durable.CapabilityOperationId):
-        details += [value for value in inputs if not isinstance(value, RunContext)]
-    return "/".join([*parts, _digest(details)] if details else parts)
-
-
-def _describe_deps(inputs: tuple[object, ...]) -> str:
-    """Return a fingerprint text of the agent's dependencies (`deps`), to detect whether they were modified.
-
-    The text is only compared, never logged. It is built with `repr`, because serializing the dependencies could consume
-    an iterator among them.
-    """
-    all_deps = [cast("RunContext[Any]", value).deps for value in inputs if isinstance(value, RunContext)]
-    with suppress(Exception):  # `repr` runs the user's own code, which may raise anything.
-        return repr([getattr(deps, "__dict__", None) or deps for deps in all_deps])
-    return ""
-
-
-def _digest(value: object) -> str:
-    jsonable = to_jsonable_python(value, bytes_mode="base64", fallback=lambda other: other.__class__.__name__)
-    without_timestamps = json.loads(json.dumps(jsonable), object_hook=lambda members: {**members, "timestamp": None})
-    return blake2b(json.dumps(without_timestamps, sort_keys=True).encode(), digest_size=8).hexdigest()
+        result = json.loads(recorded[_ESCAPED]) if recorded.__class__ is dict and _ESCAPED in recorded else recorded
+        if isinstance(operation_id, durable.ModelRequestId) and not operation_id.streaming:
+            return result.get("response", result)  # The request may have streamed when it was saved.
+        return result
 
 
 def _report_usage(response: ModelResponse) -> None:
@@ -299,6 +256,17 @@ def _current_context() -> Context | None:
     with suppress(UsageError):
         return current()
     return None
+
+
+def _with_unchanged_key(ctx: RunContext[Any] | None) -> AbstractContextManager[None]:
+    """Return a block for a tool call that has the idempotency key of its step or job. It warns if that key is shared."""
+    context = _current_context()
+    return nullcontext() if context is None or ctx is None else tool_call(context, ctx.run_id)
+
+
+def _current_step() -> StepTry | None:
+    running = RUNNING.get(None)
+    return running if isinstance(running, StepTry) else None
 
 
 def _current_flow() -> AsyncFlow | None:

@@ -39,6 +39,9 @@ Older versions of Relet do not support these loops, and must not deliver events 
 with exactly the event's name, so the prefix hides the step from them.
 """
 
+MEMO_NAME = "$memo"
+"""The name of the records in which a running step has saved values for its later tries. See `work/flows/memos.py`."""
+
 FIRST_WINNER = "$first"
 """The marker for the event that won a `flow.first` call, which waits for the first of several events.
 

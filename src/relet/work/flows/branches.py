@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from types import FrameType
 from typing import Any, TypeVar
@@ -64,14 +64,53 @@ def _own_timers() -> LoopTimers | None:
     return None if _FLOW.get() is None or (flow := _own_flow()) is None else flow.timers
 
 
-def mark_as_helper_task() -> None:
-    """Tell Relet to ignore the current asyncio task when it decides whether the flow can be suspended.
+class _LibraryTasks:
+    """The asyncio tasks with which a library runs one piece of work, such as an agent."""
 
-    Relet suspends a flow only when all of its asyncio tasks are waiting in calls such as `flow.sleep`. A library's
-    helper task that just waits for the flow's other tasks would prevent that, so it should call this function.
+    def __init__(self) -> None:
+        self.tasks: set[Branch | None] = set()
+        self.awaited_blocks = 0
+
+
+_LIBRARY: ContextVar[_LibraryTasks | None] = ContextVar("relet_library", default=None)
+
+
+@contextmanager
+def library_tasks() -> Generator[None]:
+    """Mark the asyncio tasks that start in this block as a library's own. The current task must merely wait for them.
+
+    Such tasks wait for each other through events and queues, so they would keep the flow from being suspended. They
+    count as waiting while the library is in an `awaited_by_library` block.
     """
-    if (flow := _own_flow()) is not None:
-        flow.helper_tasks.add(asyncio.current_task())
+    if (flow := _own_flow()) is None:
+        yield
+        return
+    flow.helper_tasks.add(asyncio.current_task())
+    flow.libraries.add(library := _LibraryTasks())
+    token = _LIBRARY.set(library)
+    try:
+        yield
+    finally:
+        _LIBRARY.reset(token)
+        flow.libraries.remove(library)
+
+
+@contextmanager
+def awaited_by_library() -> Generator[None]:
+    """Run a step or the application's code for which the library's other tasks wait, as an ordinary branch."""
+    if (library := _LIBRARY.get()) is None:
+        yield
+        return
+    own = library.tasks & {asyncio.current_task()}
+    library.tasks -= own
+    library.awaited_blocks += 1
+    token = _LIBRARY.set(None)
+    try:
+        yield
+    finally:
+        _LIBRARY.reset(token)
+        library.awaited_blocks -= 1
+        library.tasks |= own
 
 
 class _FlowTaskFactory:
@@ -144,6 +183,7 @@ class LoopWaiter(Waiter):
         """
         self._threads: asyncio.Semaphore | None = None
         self.helper_tasks: set[Branch | None] = set()
+        self.libraries: set[_LibraryTasks] = set()
         self._changed: asyncio.Future[None] = self._loop.create_future()
         self._timer_is_set = self._warned = False
         self._poll_at = self._loop.time() + POLL_S
@@ -184,6 +224,8 @@ class LoopWaiter(Waiter):
         """Track an asyncio task that the flow's code has started, as a concurrent branch of the flow."""
         self._parents[task] = asyncio.current_task(self._loop)
         self._live.add(task)
+        if (library := _LIBRARY.get()) is not None:
+            library.tasks.add(task)
         self._order.reaction.branches.add(task)
         self._order.on_activity()
         task.add_done_callback(self._on_branch_done)
@@ -287,15 +329,17 @@ class LoopWaiter(Waiter):
 
         An asyncio task that has unfinished subtasks is assumed to be waiting for them, and is not returned. The
         exception is a task in `asyncio.sleep` or `asyncio.to_thread`, which is certainly not waiting for its subtasks.
+        A helper task is no such subtask, because it also exists while its parent does work, such as closing a session.
         """
         inner: set[Branch] = set()
-        for task in self._live:
+        for task in self._live - self.helper_tasks.difference(self._parked, self._order.callers):
             parent = self._parents.get(task)
             while parent is not None and parent not in inner:
                 inner.add(parent)
                 parent = self._parents.get(parent)
         inner = {task for task in inner if not waits_independently(task)}
-        return self._live.difference(inner, self._parked, self._order.callers, self.helper_tasks)
+        of_libraries = (library.tasks for library in self.libraries if library.awaited_blocks)
+        return self._live.difference(inner, self._parked, self._order.callers, self.helper_tasks, *of_libraries)
 
     def _seconds_until_poll(self) -> float:
         now = self._journal.now()

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
-from relet.job.steps import StepKey, StepKind, StepRow, StepState, awaited_breaker
+from relet.job.steps import MEMO_NAME, StepKey, StepKind, StepRow, StepState, awaited_breaker
 from relet.records.formatting import size
 from relet.runtime.clock import SECOND
 from relet.store.flows.breaker_waits import closed_breakers
@@ -38,6 +38,8 @@ class Journal:
         self.rows: dict[StepKey, StepRow] = {}
         self.unreached: set[StepKey] = set()
         """The saved steps that a resumed flow has not reached yet, as it runs its code again from the top."""
+        self.memos: dict[str, str] = {}
+        """The values that steps have saved for their later tries, by key. The threads of steps use this too."""
         self.held_reports: list[Callable[[], object]] = []
         """The logs, progress and costs that the flow has reported since its last call such as `flow.step`.
 
@@ -109,6 +111,8 @@ class Journal:
                 self.generations = store.insights.step_generations(flow.job_id, flow.round)
             if closed := closed_breakers(store.insights, rows):
                 rows = [replace(row, due_at=self.now()) if awaited_breaker(row) in closed else row for row in rows]
+        self.memos = {row.key: row.value for row in rows if row.name == MEMO_NAME and row.value}
+        rows = [row for row in rows if row.name != MEMO_NAME]
         self.round = flow.round
         self._flow_stored = True
         self._has_undo = self._has_undo or flow.undo_id is not None

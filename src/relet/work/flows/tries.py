@@ -83,7 +83,7 @@ class StepTry(Run):
         self.host = flow.host
         self.row = row
         self._flow = flow
-        self._journal = journal
+        self.journal = journal
         self._work = work
         self._rng = rng
 
@@ -257,10 +257,10 @@ class StepTry(Run):
         The flow's job is not marked as finished, so the flow keeps running.
         """
         done = replace(self.row, state=StepState.DONE, value=settle.result, result_no=0)
-        record = self._journal.record(done, own=1)
+        record = self.journal.record(done, own=1)
         answer = Recorded()
         try:
-            if self._journal.survives_write(record):
+            if self.journal.survives_write(record):
                 (answer,) = effects.store.record_steps(self.session_id, [record])
         finally:
             if answer.row is None:
@@ -282,7 +282,7 @@ class StepTry(Run):
         return _StepContext(self.info, self, self._idempotency_key)
 
     def _idempotency_key(self) -> str:
-        return self._work.idempotency_key or idempotency_key(self.row, self._journal.generations)
+        return self._work.idempotency_key or idempotency_key(self.row, self.journal.generations)
 
     def drop_references(self) -> None:
         self._finished = True
@@ -291,7 +291,7 @@ class StepTry(Run):
             self._outage_error = None
 
     def note(self, note: JobUpdate) -> None:
-        self._journal.report(note)
+        self.journal.report(note)
 
     def stop_reason(self) -> str | None:
         """Return the reason why this step should stop, or None.
@@ -349,6 +349,5 @@ class _StepContext(Context):
     def log(self, message: str, *, level: str = "info", **fields: object) -> None:
         super().log(message, level=level, **{LOG_FIELD: self._row.label, **fields})
 
-    @property
-    def idempotency_key(self) -> str:
+    def _own_key(self) -> str:
         return self._key()

@@ -1,0 +1,192 @@
+"""Give an idempotency key to each tool call of an agent that runs inside a step, such as a delegated agent.
+
+Such an agent is tried again as a whole. A call's key depends on its position, and not on its arguments, which a model
+may word differently the next time. For a position to mean the same call in each try, every response that calls tools is
+saved before they run, and later tries get the saved responses.
+
+The tools themselves do run again. Skipping them would lose the writes that were rolled back with the step.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import AbstractContextManager, contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any
+from uuid import NAMESPACE_OID, UUID, uuid5
+from weakref import WeakKeyDictionary
+
+from pydantic_ai import RunContext
+from pydantic_ai.durable_exec import JSON_CODEC
+from pydantic_ai.messages import ModelResponse, ToolCallPart
+from pydantic_ai.models import ModelRequestContext
+
+from relet.context.context import KEY_OVERRIDE, Context
+from relet.contrib.pydantic_ai_positions import describe_deps, digest
+from relet.introspection.pydantic_ai import calling_run_id
+from relet.runtime.clock import Ids
+from relet.store.connections.current import RUNNING
+from relet.work.flows.memos import fits_into_memo, save_memo, saved_memos
+from relet.work.flows.tries import StepTry
+
+_SHARED_IN_JOB = (
+    "Several tool calls of an agent have read the same idempotency key, which is the job's, so a service may ignore all "
+    "but the first. Run the agent in a flow, where each call has a key of its own, or add something like the order's id."
+)
+_SHARED_WITHOUT_CAPABILITY = (
+    "An agent that has no ReletDurability has read the idempotency key of the tool that started it. All its tool calls "
+    "share that key, so a service may ignore all but the first. Add ReletDurability to that agent."
+)
+_UNSTABLE = (
+    "The idempotency keys of agent {agent!r} may stand for other tool calls in another try of this step, because {reason}. "
+    "A service may then repeat one call and ignore another. Run the agent outside the step: if a tool starts it, declare "
+    "that tool with durable=False."
+)
+
+
+@dataclass
+class _Try:
+    """What the agents have done so far in one try of a step or an ordinary job."""
+
+    default_run_ids: set[str] = field(default_factory=set[str])
+    run_numbers: defaultdict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
+    """The numbers of the runs that were given no id, for each agent and calling tool."""
+    first_key_reader: object = None
+    warnings: set[str] = field(default_factory=set[str])
+
+
+_TRIES = WeakKeyDictionary[Context, _Try]()
+_TOOL_CALL = ContextVar[tuple[Context, str] | None]("relet_tool_call", default=None)
+"""The step's context and the key of the innermost tool call."""
+INNER_RUN = ContextVar["InnerRun | None"]("relet_inner_run", default=None)
+
+
+def default_run_id(context: Context) -> str:
+    """Return an id for a run inside a step. It is random, as the history may contain the runs of earlier tries."""
+    run_id = str(UUID(bytes=Ids().job()))
+    _try_of(context).default_run_ids.add(run_id)
+    return run_id
+
+
+class InnerRun:
+    """An agent run inside a step."""
+
+    def __init__(self, step: StepTry, agent: str, ctx: RunContext[Any]) -> None:
+        self.run_id = ctx.run_id
+        self._step = step
+        self._agent = agent
+        self._calls = Counter[str]()
+        self._keys: dict[str, str] = {}
+        self._responses = 0
+        self._is_saving = True
+        self._why_unstable = ""
+
+        # A memo's key is "<caller and agent>/<run>/<inputs>/<number of the response>".
+        caller = digest([_current_key(step.context), agent])
+        memos = saved_memos(step, f"{caller}/")
+        earlier = {(run, inputs) for run, inputs, _ in (key.split("/") for key in memos)}
+        inputs = _digest_of_inputs(ctx)
+        state = _try_of(step.context)
+        if ctx.run_id in state.default_run_ids:
+            run = _take_number(state.run_numbers[caller], [run for run, other in earlier if other == inputs])
+        else:
+            run = f"id-{digest(ctx.run_id)}"
+        if any(other_run == run and other_inputs != inputs for other_run, other_inputs in earlier):
+            self._why_unstable = "its prompt, history or deps have changed since an earlier try"
+        self._identity = f"{caller}/{run}"
+        self._prefix = f"{self._identity}/{inputs}/"
+        self._saved = saved_memos(step, self._prefix)
+
+    async def respond(
+        self, request: ModelRequestContext, ask_model: Callable[[ModelRequestContext], Awaitable[ModelResponse]]
+    ) -> ModelResponse:
+        """Return the next saved response, or else a new one.
+
+        A response that calls no tool is not saved, so that a step which rejects the answer gets another in its next try.
+        """
+        if (text := self._saved.get(str(self._responses))) is not None:
+            response: ModelResponse = JSON_CODEC.load(ModelResponse, json.loads(text))
+        else:
+            response = await ask_model(request)
+            output_tools = {tool.name for tool in request.model_request_parameters.output_tools}
+            if all(call.tool_name in output_tools for call in response.tool_calls):
+                return response
+            await self._save(json.dumps(JSON_CODEC.dump(ModelResponse, response)))
+        self._responses += 1
+        # The calls of one response may start in any order, so they get their keys here.
+        self._keys = {call.tool_call_id: self._next_key(call) for call in response.tool_calls}
+        return response
+
+    def tool_call(self, call: ToolCallPart) -> AbstractContextManager[None]:
+        """Return a block in which the step's idempotency key is that of this call."""
+        key = self._keys.pop(call.tool_call_id, None) or self._next_key(call)
+        warning = self._why_unstable and _UNSTABLE.format(agent=self._agent, reason=self._why_unstable)
+        return tool_call(self._step.context, self.run_id, key, warning)
+
+    def _next_key(self, call: ToolCallPart) -> str:
+        self._calls[call.tool_name] += 1
+        return str(uuid5(NAMESPACE_OID, f"{self._identity}/{call.tool_name}/{self._calls[call.tool_name]}"))
+
+    async def _save(self, text: str) -> None:
+        self._is_saving = self._is_saving and fits_into_memo(self._step, text)
+        if not self._is_saving:
+            self._why_unstable = "a response of its model exceeds max_payload"
+        elif not await save_memo(self._step, f"{self._prefix}{self._responses}", text):
+            self._why_unstable = "its model's responses cannot be saved at once, as in an open transaction"
+
+
+@contextmanager
+def tool_call(context: Context, run_id: str | None, key: str = "", warning: str = "") -> Generator[None]:
+    """Run a tool call of an agent run under `key`, which is by default that of the step or job.
+
+    The warning is logged only if the tool reads the key, as is one about a key that several calls share.
+    """
+    key = key or _current_key(context)
+
+    def read_key() -> str:
+        state = _try_of(context)
+        state.first_key_reader = state.first_key_reader or reader
+        if not isinstance(RUNNING.get(None), StepTry):
+            message = "" if state.first_key_reader is reader else _SHARED_IN_JOB
+        else:
+            message = warning if calling_run_id() in (run_id, None) else _SHARED_WITHOUT_CAPABILITY
+        if message and message not in state.warnings:
+            state.warnings.add(message)
+            context.log(message, level="warning")
+        return key
+
+    reader = object()
+    call_token = _TOOL_CALL.set((context, key))
+    override_token = KEY_OVERRIDE.set((context, read_key))
+    try:
+        yield
+    finally:
+        KEY_OVERRIDE.reset(override_token)
+        _TOOL_CALL.reset(call_token)
+
+
+def _try_of(context: Context) -> _Try:
+    return _TRIES.setdefault(context, _Try())
+
+
+def _current_key(context: Context) -> str:
+    """Return the idempotency key of the calling code, without the warnings that a tool gets when it reads the key."""
+    call = _TOOL_CALL.get()
+    return call[1] if call is not None and call[0] is context else context.idempotency_key
+
+
+def _take_number(taken: set[int], earlier_runs: list[str]) -> str:
+    """Number a run that was given no id. If an earlier try had a run with the same inputs, it gets that run's number."""
+    free = {int(run) for run in earlier_runs if run.isdigit()} - taken
+    number = min(free, default=max(taken, default=0) + 1)
+    taken.add(number)
+    return str(number)
+
+
+def _digest_of_inputs(ctx: RunContext[Any]) -> str:
+    deps_without_addresses = re.sub(r" at 0x\w+", "", describe_deps((ctx,)))
+    return digest([ctx.prompt, [message.parts for message in ctx.messages], deps_without_addresses])

@@ -1,0 +1,11 @@
+"""Find out which agent run of pydantic-ai is calling the current code."""
+
+from __future__ import annotations
+
+from pydantic_ai._run_context import get_current_run_context
+
+
+def calling_run_id() -> str | None:
+    """Return the id of the innermost agent run, whatever its capabilities are. Return None outside any run."""
+    run = get_current_run_context()
+    return None if run is None else run.run_id
