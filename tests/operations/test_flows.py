@@ -294,6 +294,27 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     assert app.flows.show(job.id) == before
 
 
+def test_check_counts_versions_and_refuses_rollback(app, cli, monkeypatch):
+    def release(version):
+        def subscribe(flow: Flow) -> None:
+            flow.wait_for("cancelled")
+
+        code.app = App(app.url)
+        return code.app.task(name="subscribe", version=version)(subscribe)
+
+    monkeypatch.setitem(sys.modules, "next_release", code := module_from_spec(ModuleSpec("next_release", None)))
+    for version in (2, 2, 3):
+        job = release(version).enqueue()
+        with code.app, code.app.worker():
+            until(lambda job=job: job.state == "scheduled")
+    check = ("flows", "check", "-A", "next_release")
+    release(4)
+    assert "none before version 2, 2 flows of version 2, 1 flow of version 3, 0 flows of version 4" in cli(*check)
+    assert json.loads(cli(*check, "--json"))["versions"] == {"subscribe": {"2": 2, "3": 1, "4": 0}}
+    release(2)
+    assert "would wait until version 3 is deployed again" in cli(*check, status=6)
+
+
 @pytest.mark.slow
 def test_doctor_reports_stuck_flows(app, cli):
     """One waits for itself, and one needs a task that no worker knows."""

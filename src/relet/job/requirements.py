@@ -12,6 +12,7 @@ from collections.abc import Set as AbstractSet
 from relet.errors import UsageError
 from relet.formats.names import label_name
 from relet.formats.textsafe import shown
+from relet.job.flow_versions import VERSION_PREFIX
 
 Scalar = str | int | bool
 
@@ -24,7 +25,12 @@ version meets the requirement automatically.
 EVENT_CURSORS = "relet_flows=3"
 """Like `CURRENT_FLOWS`, for a flow whose events the workers of Relet 0.2.0 would skip or repeat."""
 VERSION_NEEDS = (CURRENT_FLOWS, EVENT_CURSORS)
-"""The requirements that every worker of this version meets. They are not shown to users."""
+"""The requirements that every worker of this version meets."""
+
+
+def is_internal(need: str) -> bool:
+    """Return whether Relet itself adds this requirement or offer, for a version. Users do not see those."""
+    return need in VERSION_NEEDS or need.startswith(VERSION_PREFIX)
 
 
 def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:

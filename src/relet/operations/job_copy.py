@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
 from relet.formats.envelope import needs_for, require_decrypted
+from relet.job.flow_versions import without_version
 from relet.job.job import NewJob, options_of
 from relet.job.steps import FOREVER_US
 from relet.records.record import decode_string_list
@@ -66,7 +67,7 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
     # Its copy must not inherit that setting.
     if options.expires_us == FOREVER_US:
         options = replace(options, expires_us=None)
-    needs = needs_for(args, decode_string_list(row.needs))
+    needs = needs_for(args, without_version(decode_string_list(row.needs)))
     return NewJob(copy_id, row.task, row.queue, row.priority, args, options, needs)
 
 

@@ -184,6 +184,8 @@ class FlowInfo(Record, frozen=True):
     That job is created in advance, and runs only if the flow is abandoned, for example by cancelling it. The state
     `waiting` therefore means that no undo has begun.
     """
+    version: int = 1
+    """The task's option `version` in the code that began the flow."""
 
     @property
     def activity(self) -> str:
@@ -206,6 +208,7 @@ class FlowInfo(Record, frozen=True):
             open_steps=collapse_fan_outs([step for step in steps if step.ended_at is None and step.state != "stopped"]),
             undo_id=_uuid(row.undo_id),
             undo_state=row.undo_state,
+            version=row.version,
         )
 
 
@@ -272,3 +275,7 @@ class FlowCheck(Record, frozen=True):
 
     This matters if the flow races several steps, because a different step could win when the flow resumes.
     """
+    version: int = 1
+    """The version of the code that began the flow."""
+    is_newer: bool = False
+    """Whether that version is higher than your code's, whose workers would therefore never take the flow."""

@@ -14,7 +14,7 @@ from msgspec import field
 from relet.formats.envelope import NEED
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
-from relet.job.requirements import VERSION_NEEDS
+from relet.job.requirements import is_internal
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
 from relet.records.output import Amount, Data, RedactedText, Tags, Value
@@ -94,7 +94,7 @@ class JobInfo(Record, frozen=True):
             claims=row.epoch,
             attempts=row.attempt,
             progress=row.percent,
-            needs=[need for need in needs if not need.startswith(NEED) and need not in VERSION_NEEDS],
+            needs=[need for need in needs if not need.startswith(NEED) and not is_internal(need)],
             encrypted_with=next((need.removeprefix(NEED) for need in needs if need.startswith(NEED)), None),
             result=decode_value(row.result),
             order=options.get("order"),

@@ -8,7 +8,7 @@ from uuid import UUID
 from msgspec import field
 
 from relet.formats.moment import from_at_or_none
-from relet.job.requirements import VERSION_NEEDS
+from relet.job.requirements import is_internal
 from relet.records.output import RedactedText
 from relet.records.record import Record, decode_string_list
 from relet.rules.monitoring import run_conditions
@@ -99,7 +99,7 @@ class WorkerInfo(Record, frozen=True):
             name=row.worker,
             queues=tuple(decode_string_list(row.queues)),
             tasks=tuple(decode_string_list(row.tasks)),
-            offers=tuple(offer for offer in decode_string_list(row.offers) if offer not in VERSION_NEEDS),
+            offers=tuple(offer for offer in decode_string_list(row.offers) if not is_internal(offer)),
             seat_holder=row.holder,
             asked=row.verb,
             state=_state(row),

@@ -34,7 +34,14 @@ from relet.work.chunk_fill import fill_chunk
 from relet.work.claiming.actions import FillChunk
 from relet.work.claiming.update_buffer import group_updates, key_of
 from relet.work.cleanup.libraries import RunLibraries
-from relet.work.registry import RegisteredTask, Registry, fingerprints_of, start_limits_of, timeouts_of
+from relet.work.registry import (
+    RegisteredTask,
+    Registry,
+    fingerprints_of,
+    start_limits_of,
+    timeouts_of,
+    version_offers_of,
+)
 from relet.work.runs.chunk_call import ChunkCall, ChunkItem
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.flow_acks import acknowledge
@@ -114,7 +121,7 @@ class ManualWorker:
         self._registry = registry
         self._clock = clock
         self.lease_us = lease_us
-        self._offers = offers
+        self._capabilities = offers
         self._rng = Rng(0)
         self._loop = HarnessLoop(test_loop or TestLoop())
         self._libraries = RunLibraries()
@@ -140,12 +147,17 @@ class ManualWorker:
             1,
             (),
             tuple(registry),
-            offers,
+            self._offers,
             fingerprints=fingerprints_of(registry),
             timeouts=timeouts_of(registry),
         )
         self._renewed_at = clock.steady()
         self._store.open_session(info, lease_us)
+
+    @property
+    def _offers(self) -> tuple[str, ...]:
+        """The worker's offers. They are not cached, because a test may declare a flow after the worker has started."""
+        return (*self._capabilities, *version_offers_of(self._registry))
 
     def close(self) -> None:
         """Close the worker's connections, threads and event loops."""

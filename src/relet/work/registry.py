@@ -10,6 +10,7 @@ from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.task import AnyTask
+from relet.job.flow_versions import version_offers
 from relet.job.lateness import StartLimits
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy
@@ -40,6 +41,11 @@ def timeouts_of(registry: Registry) -> dict[str, int]:
 def fingerprints_of(registry: Registry) -> dict[str, str]:
     """Return the fingerprint of each task whose parameters contain classes, by task name."""
     return {name: fingerprint for name, task in registry.items() if (fingerprint := task._codec.fingerprint)}
+
+
+def version_offers_of(registry: Registry) -> tuple[str, ...]:
+    """Return the offers with which a worker claims the flows that its own or an earlier version has begun."""
+    return tuple(offer for name, task in registry.items() for offer in version_offers(name, task._spec.version))
 
 
 def start_limits_of(task: AnyTask) -> StartLimits:

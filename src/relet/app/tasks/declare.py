@@ -319,7 +319,7 @@ class TaskMixin(Producer):
             spec = replace(spec, atomic=checked_database(full_name, atomic, self._databases, is_async=is_async(fn)))
         task = task_class(self, fn, full_name, spec, codec, takes_context)
         limits = self._collect_limit_rules(task)
-        undo_tasks = declare_flow(task, context) if context else ()
+        undo_tasks = declare_flow(task, context)
         check_atomic_task(full_name, task._spec)
         for each in (task, *undo_tasks):
             self._register(each)

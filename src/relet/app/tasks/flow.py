@@ -46,6 +46,9 @@ class FlowRunMethods(Protocol):
     suspend, so they need no event loop.
     """
 
+    @property
+    def version(self) -> int: ...
+
     def step(
         self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
     ) -> Coroutine[Any, Any, Any]: ...
@@ -110,10 +113,19 @@ class FlowContext(Context):
     def enqueued_at(self) -> datetime:
         """The time in UTC at which this workflow was enqueued.
 
-        Compare `flow.enqueued_at` with the time of a deploy to tell whether this workflow began before it. Calling
-        `flow.again`, which restarts the workflow from its beginning, resets the value to the time of that call.
+        `flow.again` resets it to the time of that call. It does not tell which code began the flow, because old workers
+        still take new jobs during a deploy. Use `flow.version` for that.
         """
         return from_at(self._created_at)
+
+    @property
+    def version(self) -> int:
+        """The task's option `version` in the code that began this flow. It stays the same when newer code resumes it.
+
+        A flow that starts over, with `flow.again` or by a retry after its undo, gets the version of the code that then
+        begins it.
+        """
+        return self._methods.version
 
     def under(self, key: Key) -> Self:
         """Return a copy of `flow` that uses `key` as a namespace for its steps. A workflow can then run the same steps

@@ -20,13 +20,18 @@ from relet.formats.names import task_name
 from relet.job.steps import UNDO_SUFFIX
 
 
-def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
+def declare_flow(task: AnyTask, context: type | None) -> list[AnyTask]:
     """Mark the task as a durable flow if its first parameter's type (`context`) is `Flow` or `AsyncFlow`.
 
     Returns the extra tasks to register. For a flow, that is one task, which undoes the flow's steps. For an
     ordinary task, the list is empty. Raises DefinitionError.
     """
-    if not issubclass(context, FlowContext):
+    if context is None or not issubclass(context, FlowContext):
+        if task._spec.version != 1:
+            raise DefinitionError(
+                f"task {task.name!r}: the option version applies only to flows, whose first parameter is a Flow or an "
+                "AsyncFlow. Remove it."
+            )
         return []
     if issubclass(context, AsyncFlow) is not task.is_async:
         async_or_plain, expected_type = ("`async def`", "AsyncFlow") if task.is_async else ("a plain function", "Flow")

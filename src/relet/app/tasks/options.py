@@ -24,6 +24,7 @@ from relet.formats.names import label_name, queue_name
 from relet.formats.suggest import nearest
 from relet.job.chunk import ChunkSpec
 from relet.job.error_matching import OUTAGE_ATTEMPTS
+from relet.job.flow_versions import MAX_VERSION
 from relet.job.idempotency import IdempotencyKey, key_digest
 from relet.job.job import MAX_CRASHES, OnConflict, Options
 from relet.job.keys import KeyTemplate
@@ -107,6 +108,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     """
     flow: Literal["", "flow", "undo"] = ""
     """The kind of task: "flow" for a flow, "undo" for the task that undoes a flow's steps, or else ""."""
+    version: int = 1
+    """The version of a flow's code."""
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()
@@ -172,6 +175,11 @@ class TaskOptions(TypedDict, total=False):
     """What happens if a job fails permanently while later jobs with the same `order` key are waiting for it.
 
     With "hold" (the default), the later jobs wait until an operator steps in. With "continue", they run.
+    """
+    version: int
+    """The version of a flow's code, 1 by default. Increase it when you change the steps, and branch on `flow.version`.
+
+    A flow keeps the version of the code that began it. Workers with a lower version never take that flow.
     """
     searchable: Sequence[str]
     """The arguments that you can still search for when job arguments are stored encrypted, such as ["user.id"]."""
@@ -391,7 +399,16 @@ def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions
         max_crashes=given.get("max_crashes", MAX_CRASHES),
         breaker=given.get("breaker"),
         searchable=searchable(given.get("searchable", ()), signature, task),
+        version=_check_version(given.get("version", 1)),
     )
+
+
+def _check_version(given: object) -> int:
+    if type(given) is not int or not 1 <= given <= MAX_VERSION:
+        raise UsageError(
+            f"version={given!r} is not valid. Give a whole number from 1 to {MAX_VERSION:,}, and add 1 for each change."
+        )
+    return given
 
 
 def _check_task_spec(task: str, spec: TaskSpec) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 from argparse import Namespace
-from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -21,6 +21,7 @@ from relet.records.output import safe_text
 from relet.rules.why.words import listed
 
 if TYPE_CHECKING:
+    from relet.app import App
     from relet.work.flows.check import FlowCheckResult
 
 PROGRESS_EVERY = 1_000
@@ -39,12 +40,14 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
         raise UsageError("The check runs your code, but no App with tasks was found. Specify it with -A module.")
     # Open the store first, so that a mistyped SQLite path is an error instead of a new, empty store.
     with open_target_store(app.settings, out), app:
-        checks = [*_to_records(check(app, find_task(app.tasks, args.task).name if args.task else ""), out)]
+        task = find_task(app.tasks, args.task).name if args.task else ""
+        checks = [*_to_records(check(app, task), out)]
     failed = sum(not flow.ok for flow in checks)
+    versions = _count_versions(app, checks, task)
     if out.form == "text":
-        out.record(checks, lambda: _summary_lines(checks))
+        out.record(checks, lambda: [*_summary_lines(checks), *_version_lines(versions)])
     else:
-        out.records("flows", checks, (), ok=not failed)
+        out.records("flows", checks, (), ok=not failed, versions=versions)
     out.info(f"checked {plural(len(checks), 'flow')}, {failed:,} with problems; nothing was changed")
     return Exit.UNHEALTHY if failed else Exit.OK
 
@@ -67,15 +70,37 @@ def _to_records(checked: Iterable[FlowCheckResult], out: Output) -> Iterator[Flo
             result.replaced,
             result.unfit,
             result.reordered,
+            result.version,
+            result.is_newer,
         )
+
+
+def _count_versions(app: App, checks: Iterable[FlowCheck], only_task: str) -> dict[str, dict[int, int]]:
+    """Return the number of unfinished flows by task and version, for the tasks that have had several versions."""
+    counts = {
+        name: Counter({task._spec.version: 0})
+        for name, task in app.tasks.items()
+        if task._spec.flow == "flow" and only_task in ("", name)
+    }
+    for flow in checks:
+        counts.setdefault(flow.task, Counter())[flow.version] += 1
+    return {task: dict(sorted(flows.items())) for task, flows in sorted(counts.items()) if max(flows) > 1}
+
+
+def _version_lines(versions: Mapping[str, Mapping[int, int]]) -> Iterator[str]:
+    for task, counts in versions.items():
+        parts = [f"{plural(count, 'flow')} of version {version}" for version, count in counts.items()]
+        if (oldest := min(counts)) > 1:
+            parts.insert(0, f"none before version {oldest}")
+        yield safe_text(f"{'versions':<8} {task}: {', '.join(parts)}")
 
 
 def _summary_lines(checks: Iterable[FlowCheck]) -> Iterator[str]:
     """Group flows with similar results, and describe one example of each group."""
-    groups: dict[tuple[bool, str, str], list[FlowCheck]] = defaultdict(list)
+    groups: dict[tuple[bool, str, int, str], list[FlowCheck]] = defaultdict(list)
     for flow in checks:
-        groups[flow.ok, flow.task, _VARIABLE_PARTS.sub("", " ".join(_findings(flow)))].append(flow)
-    for (ok, task, _), flows in sorted(groups.items()):
+        groups[flow.ok, flow.task, flow.version, _VARIABLE_PARTS.sub("", " ".join(_findings(flow)))].append(flow)
+    for (ok, task, *_), flows in sorted(groups.items()):
         yield safe_text(f"{'ok' if ok else 'PROBLEM':<8} {task}: {plural(len(flows), 'flow')}, such as {flows[0].id}")
         yield from (safe_text(f"{'':<9}{line}") for line in _findings(flows[0]) or ["would finish"])
         if flows[0].stranded:
@@ -83,6 +108,8 @@ def _summary_lines(checks: Iterable[FlowCheck]) -> Iterator[str]:
 
 
 def _findings(flow: FlowCheck) -> list[str]:
+    if flow.is_newer:
+        return [f"would wait until version {flow.version} is deployed again, because this code is older"]
     details = {
         "would fail": flow.error,
         "needs tasks that this code lacks": listed(flow.unknown_tasks),

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from relet.formats.duration import format_us
 from relet.formats.envelope import NEED
 from relet.formats.ids import id_text
-from relet.job.requirements import VERSION_NEEDS
+from relet.job.flow_versions import version_in
+from relet.job.requirements import VERSION_NEEDS, is_internal
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.late_work import late_work, past_max_wait
 from relet.operations.problems.runs import held_by_runs, tasks_of
@@ -308,11 +309,13 @@ def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) ->
         return None
     if key_id := next((need.removeprefix(NEED) for need in missing if need.startswith(NEED)), None):
         return Kind.KEY_MISSING, f"has the encryption key {key_id} in RELET_KEYS", key_id
+    if (version := version_in(missing)) > 1:
+        return Kind.NO_CAPABLE_WORKER, f"has version {version} or later of this flow", ""
     if any(need in missing for need in VERSION_NEEDS):
         return Kind.NO_CAPABLE_WORKER, "runs a version of Relet that is new enough", ""
     # If each requirement is met by some worker but no worker meets them all, list all of the job's requirements.
     if any(worker.offers.issuperset(missing) for worker in with_task):
-        missing = [need for need in needs if not need.startswith(NEED) and need not in VERSION_NEEDS]
+        missing = [need for need in needs if not need.startswith(NEED) and not is_internal(need)]
     return Kind.NO_CAPABLE_WORKER, f"offers {', '.join(missing)}", ""
 
 

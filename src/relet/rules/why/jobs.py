@@ -15,10 +15,11 @@ import msgspec
 from relet.formats.duration import format_us
 from relet.formats.envelope import NEED, key_of
 from relet.formats.textsafe import one_line
+from relet.job.flow_versions import version_in
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.newer_code import is_left_to_newer_code
 from relet.job.outcome import Ended
-from relet.job.requirements import VERSION_NEEDS
+from relet.job.requirements import VERSION_NEEDS, is_internal
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.stored_texts import DEAD_DEPENDENCY_PATTERN
@@ -349,15 +350,20 @@ def _explain_unmet_requirements(job: JobSituation, with_task: Sequence[LiveWorke
             "has. "
             f"Set RELET_KEYS, and start one: {_start_command(job)}"
         )
+    if (version := version_in(missing)) > 1:
+        return (
+            f"Version {version} of its flow began it, and the live workers that know its task ({_names(with_task)}) "
+            f"have older code. It waits without using attempts. Deploy a worker with version {version} or later."
+        )
     if any(need in missing for need in VERSION_NEEDS):
         return (
             f"This job uses features that the live workers that know its task ({_names(with_task)}) are too old for. "
             f"Upgrade Relet, and start one: {_start_command(job)}"
         )
-    own = [need for need in job.needs if not need.startswith(NEED) and need not in VERSION_NEEDS]
+    own = [need for need in job.needs if not need.startswith(NEED) and not is_internal(need)]
     lack = f"none offers {_list(missing)}" if missing else "no single one offers all of that"
     return (
-        f"It needs {_list(job.needs)}, and of the live workers that know its task ({_names(with_task)}) {lack}. "
+        f"It needs {_list(own)}, and of the live workers that know its task ({_names(with_task)}) {lack}. "
         f"Start one that does: {_start_command(job)} --offers {quote(','.join(own))}"
     )
 

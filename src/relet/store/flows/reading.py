@@ -6,10 +6,12 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from relet.job.flow_versions import version_in
 from relet.job.state import State
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.store.db.db_connection import DbConnection, Row, Tx
 from relet.store.db.script import run_script
+from relet.store.flows.requirement import decode_needs
 from relet.store.flows.undo_conflicts import undo_ahead_of, unfinished_descendant
 from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, page_size
@@ -33,6 +35,10 @@ class FlowReading:
     def flows_by_id(self, job_ids: Sequence[bytes]) -> list[FlowRow]:
         with self._db.read() as tx:
             return flows_among(tx, job_ids)
+
+    def offers_of_runs(self, job_id: bytes, after_epoch: int) -> list[list[str]]:
+        with self._db.read() as tx:
+            return [decode_needs(offers) for (offers,) in tx.all("flow_run_offers", job_id=job_id, epoch=after_epoch)]
 
     def fatal_child(self, job_id: bytes) -> bytes | None:
         with self._db.read() as tx:
@@ -111,8 +117,10 @@ def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
             abandoned=released == _ABANDONED,
             round_at=round_at,
             was_reset=reset_round == round_,
+            version=version_in(decode_needs(needs)),
+            round_epoch=epoch or 0,
         )
-        for job_id, task, queue, created_at, round_, undo_id, undoes, released, round_at, reset_round in rows
+        for job_id, task, queue, created_at, round_, undo_id, undoes, released, round_at, reset_round, needs, epoch in rows
         if job_id in states
     ]
 

@@ -17,7 +17,7 @@ from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.db.db_connection import Row, Tx
 from relet.store.flows.cursors import reserve_reruns
 from relet.store.flows.reading import step_of
-from relet.store.flows.requirement import require_current_workers
+from relet.store.flows.requirement import require_current_workers, set_version
 from relet.store.flows.undo import enqueue_undo
 from relet.store.flows.waits import assign_missing_positions, start_after_previous_events, wait_params_of
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
@@ -60,7 +60,9 @@ def is_plain_success(record: StepRecord) -> bool:
 
 def _changes_job(record: StepRecord) -> bool:
     changes_needs = record.needs_current_workers or record.needs_event_cursors or record.may_have_rerun
-    return bool(record.first or record.resets or changes_needs or record.undo_id or record.progress)
+    return bool(
+        record.first or record.resets or changes_needs or record.version_need or record.undo_id or record.progress
+    )
 
 
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
@@ -69,7 +71,7 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
     Depending on the step, this may:
     - Mark the job as a flow, at its first step.
     - Reset the job's retry counters.
-    - Save the job's progress.
+    - Save the job's progress, and the version of the code that has begun the flow.
     - Keep workers with an older version of Relet from running the job, or its rerun.
     - Create the job that undoes the flow's steps.
     """
@@ -83,6 +85,8 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
         if record.progress is not None:
             percent, message = record.progress
             tx.run("flow_progress_set", job_id=record.row.job_id, percent=percent, message=message)
+        if record.version_need is not None:
+            set_version(tx, record.row.job_id, record.version_need)
     for job_id in sorted({record.row.job_id for record in records if record.needs_current_workers}):
         require_current_workers(tx, job_id)
     for job_id in sorted({record.row.job_id for record in records if record.needs_event_cursors}):

@@ -1,9 +1,12 @@
-"""Keep workers with an older version of Relet away from flows whose saved steps they would misread."""
+"""Keep workers with older code, or an older version of Relet, away from flows whose saved steps they would misread."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
+from relet.job.flow_versions import without_version
 from relet.job.requirements import CURRENT_FLOWS
 from relet.store.db.db_connection import Tx
 
@@ -14,13 +17,32 @@ def require_current_workers(tx: Tx, job_id: bytes, need: str = CURRENT_FLOWS) ->
     The job gets the requirement `need`, which only up-to-date workers meet. Calling this twice is harmless.
     The job may be in any state, but the caller must have locked its row in that state's table, such as `ready`.
     """
+    _change_needs(tx, job_id, lambda stored: with_need(stored, need))
+
+
+def set_version(tx: Tx, job_id: bytes, need: str | None) -> None:
+    """Replace the requirement that holds a flow's version, or remove it. The caller must have locked the job."""
+
+    def replace_version(stored: str | None) -> str | None:
+        needs = without_version(decode_needs(stored)) + ([need] if need else [])
+        return msgspec.json.encode(sorted(needs)).decode() if needs else None
+
+    _change_needs(tx, job_id, replace_version)
+
+
+def _change_needs(tx: Tx, job_id: bytes, change: Callable[[str | None], str | None]) -> None:
     for *_, stored in tx.all("stored_arguments", job_id=job_id):
-        if (needs := with_need(stored, need)) != stored:
+        if (needs := change(stored)) != stored:
             for name in ("flow_requirements", "rekey_waiting", "rekey_scheduled", "rekey_ready"):
                 tx.many(name, [{"job_id": job_id, "needs": needs}])
 
 
+def decode_needs(stored: str | None) -> list[str]:
+    """Decode a job's requirements, or a worker's offers, which are stored as a JSON array."""
+    return msgspec.json.decode(stored) if stored else []
+
+
 def with_need(stored: str | None, need: str) -> str:
-    """Add a requirement to a job's requirements, which are stored as a JSON array."""
-    needs: list[str] = msgspec.json.decode(stored or "[]")
+    """Add a requirement to a job's stored requirements."""
+    needs = decode_needs(stored)
     return stored if stored and need in needs else msgspec.json.encode(sorted([*needs, need])).decode()

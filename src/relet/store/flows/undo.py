@@ -23,6 +23,7 @@ from relet.store.dependencies.consequences import consequences, notify_children,
 from relet.store.dependencies.undo_keys import inherit_keys, pass_lines
 from relet.store.dependencies.waits import line_waits_for
 from relet.store.flows.reading import steps_of_round
+from relet.store.flows.requirement import set_version
 from relet.store.flows.undo_conflicts import rival_of_undo
 from relet.store.port.flows import FlowRow, StepRecord
 
@@ -163,6 +164,7 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
         discard_children(tx, steps_of_round(tx, flow))
         for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
             tx.run(name, job_id=flow.job_id)
+        set_version(tx, flow.job_id, None)
         return []
     # If the job that would undo this flow was cancelled, unlink it from the flow.
     # The flow gets a new undo job when it saves its next step.

@@ -82,6 +82,8 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
 
     Those workers would misread the flow's saved steps.
     """
+    version_need: str | None = None
+    """The requirement that records the flow's version, if this write sets it. See `relet.job.flow_versions`."""
     previous_key: str | None = None
     """Identifies the step that received the previous event, for a wait of `flow.each` or `flow.first`."""
     needs_event_cursors: bool = False
@@ -156,6 +158,10 @@ class FlowRow(NamedTuple):
     """The time at which the flow last restarted itself with `flow.again`, or None if it never has."""
     was_reset: bool = False
     """True if an operator has retried the flow from a chosen step. A restart from scratch clears this."""
+    version: int = 1
+    """The version of the code that began the flow."""
+    round_epoch: int = 0
+    """The number of claims before the current round."""
 
 
 class NextRound(NamedTuple):
@@ -376,6 +382,10 @@ class FlowInsights(Protocol):
 
     def flows_by_id(self, job_ids: Sequence[bytes]) -> list[FlowRow]:
         """Return the flows among these jobs."""
+        ...
+
+    def offers_of_runs(self, job_id: bytes, after_epoch: int) -> list[list[str]]:
+        """Return the offers of the worker of each ended run after this claim number, if that worker is still listed."""
         ...
 
     def fatal_child(self, job_id: bytes) -> bytes | None:

@@ -546,7 +546,7 @@ create table relet.flow (
     marked_round integer,               -- The round to which `job.event_mark` applies. Null means 1.
     round_mark bigint,                  -- The last event number at the latest `flow.again`.
     round_at bigint,                    -- The time of that call.
-    round_epoch integer,                -- The claim number of that call.
+    round_epoch integer,                -- The number of claims before the current round.
     reset_round integer,                -- The latest round in which a retry has reset steps.
     percent double precision,           -- With `message`, the progress when the flow last left its worker.
     message text

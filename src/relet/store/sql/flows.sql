@@ -168,7 +168,7 @@ where f.job_id = :job_id and f.undoes is null and (
 -- Start a new round of a flow that was undone. The step records of earlier rounds no longer apply.
 update relet.flow
 set round = round + 1, marked_round = round + 1, round_mark = null, since_at = relet.now_us(), undo_id = null, released = 0,
-    percent = null, message = null
+    percent = null, message = null, round_epoch = (select d.epoch from relet.dead d where d.job_id = :job_id)
 where job_id = :job_id;
 
 -- name: flow_without_undo
@@ -243,8 +243,13 @@ where s.job_id > :past and s.job_id <= :least and s.state = 'open' and s.child_i
 -- Queries for reading flows.
 
 -- name: flow_one
-select f.job_id, j.task, j.queue, j.created_at, f.round, f.undo_id, f.undoes, f.released, f.round_at, f.reset_round
+select f.job_id, j.task, j.queue, j.created_at, f.round, f.undo_id, f.undoes, f.released, f.round_at, f.reset_round,
+       j.needs, f.round_epoch
 from relet.flow f join relet.job j on j.id = f.job_id where f.job_id = :job_id and j.id = :job_id;
+
+-- name: flow_run_offers
+-- Return what the workers of a job's runs after the claim `:epoch` offered.
+select s.offers from relet.attempt a join relet.session s on s.id = a.session_id where a.job_id = :job_id and a.epoch > :epoch;
 
 -- name: flow_page
 -- Return a page of flows, newest first (primary key, backwards). '' matches any text.

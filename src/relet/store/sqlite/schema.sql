@@ -486,7 +486,7 @@ create table relet_flow (
     marked_round integer,               -- The round to which `job.event_mark` applies. Null means 1.
     round_mark integer,                 -- The last event number at the latest `flow.again`.
     round_at integer,                   -- The time of that call.
-    round_epoch integer,                -- The claim number of that call.
+    round_epoch integer,                -- The number of claims before the current round.
     reset_round integer,                -- The latest round in which a retry has reset steps.
     percent real,                       -- With `message`, the progress when the flow last left its worker.
     message text

@@ -18,7 +18,7 @@ from relet.settings import Settings
 from relet.settings.setting import MIN_WORKER_CONNECTIONS
 from relet.store.open import is_postgres
 from relet.store.port.values import SessionInfo, SessionTasks
-from relet.work.registry import Registry, fingerprints_of, timeouts_of
+from relet.work.registry import Registry, fingerprints_of, timeouts_of, version_offers_of
 from relet.work.system.host import host_name
 from relet.work.system.lease_process import LeaseProcessConfig
 
@@ -105,7 +105,7 @@ class WorkerConfig(msgspec.Struct, frozen=True):
 
         The store ignores two worker settings when it chooses which worker to notify: `offers` (special capabilities)
         and `tier` (claim jobs only after a delay). A notification may therefore go to a worker that cannot take the
-        job. So this is False if the worker uses either setting.
+        job. So this is False if the worker uses either setting. The versions of flows are offers too.
         """
         return not (self.offers or self.tier)
 
@@ -144,7 +144,7 @@ def worker_config(
         dict(settings.queues),
         tuple(sorted({"default", *(task._spec.queue for task in tasks.values())})),
         SessionTasks(sorted(tasks)) if len(tasks) > FEW_TASKS else tuple(sorted(tasks)),
-        settings.offers,
+        (*settings.offers, *version_offers_of(tasks)),
         settings.tier,
         settings.tier_wait_us,
         settings.seat,
@@ -200,7 +200,7 @@ def session_info(
         os.getpid(),
         tuple(settings.queues),
         config.tasks,
-        settings.offers,
+        config.offers,
         settings.slots,
         settings.tier,
         __version__,

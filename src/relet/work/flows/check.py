@@ -86,6 +86,10 @@ class FlowCheckResult(NamedTuple):
 
     This matters if the flow races several steps, because a different step could win when the flow resumes.
     """
+    version: int = 1
+    """The version of the code that began the flow."""
+    is_newer: bool = False
+    """Whether that version is higher than this code's, whose workers would therefore never take the flow."""
 
     @property
     def ok(self) -> bool:
@@ -93,9 +97,8 @@ class FlowCheckResult(NamedTuple):
 
         It stays True if the only change is that finished steps were removed from the code.
         """
-        return not any(
-            (self.inserted, self.unknown, self.error, self.stranded, self.replaced, self.unfit, self.reordered)
-        )
+        findings = (self.inserted, self.unknown, self.error, self.stranded, self.replaced, self.unfit, self.reordered)
+        return not (self.is_newer or any(findings))
 
 
 def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
@@ -106,12 +109,13 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
     drivers: dict[str, FlowDriver] = {}
     for flow, job, now in _unfinished_flows(app, task):
         flow_task = app.tasks.get(flow.task)
+        result = FlowCheckResult(job.id, job.task, version=flow.version)
         if flow_task is None:
-            yield FlowCheckResult(job.id, job.task, unknown=(job.task,))
+            yield result._replace(unknown=(job.task,))
         elif not flow_task._spec.flow:
-            yield FlowCheckResult(
-                job.id, job.task, error="its task is no longer a flow, so it would start again from the beginning"
-            )
+            yield result._replace(error="its task is no longer a flow, so it would start again from the beginning")
+        elif flow.version > flow_task._spec.version:
+            yield result._replace(is_newer=True)
         else:
             driver = drivers.get(job.task) or drivers.setdefault(job.task, FlowDriver(flow_task, alone=True))
             # The check is about this code alone, so the flow is not left to the workers that still run other code.
@@ -123,7 +127,8 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
                 job,
                 Run(claim, RegisteredTask(flow_task, flow_task.fn), b"", _DryRunHost(now), NullExecutor()),
             )
-            yield Context().run(run_on_new_loop if flow_task.is_async else run_synchronously, replay)
+            result = Context().run(run_on_new_loop if flow_task.is_async else run_synchronously, replay)
+            yield result._replace(version=flow.version)
 
 
 def _unfinished_flows(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, int]]:
@@ -174,6 +179,9 @@ class _DryRecorder(FlowMethods):
 
     def may_begin(self) -> bool:
         return False
+
+    async def adopt_version(self, version: int) -> None:
+        """Keep the stored version in a dry run."""
 
     async def pass_on_unread_events(self) -> None:
         """Enqueue nothing in a dry run."""

@@ -85,15 +85,8 @@ class FlowDriver:
 
         Errors of the function propagate.
         """
-        try:
-            if flow.run.claim.epoch > 1 or self._is_undo:
-                await flow.waiter.blocking(flow.journal.load)
-            if flow.run.options.unique is not None and flow.journal.flow is None:
-                if outcome := await wait_for_earlier_undo(flow):
-                    return FlowSuspended(outcome)
-                await inherit_cursors(flow)
-        except OUTAGES as error:
-            return FlowSuspended(outage_outcome(error))
+        if outcome := await self._prepare(flow):
+            return FlowSuspended(outcome)
         try:
             value = await flow.waiter.drive(self._body(flow, args, kwargs))
         except Exception as error:
@@ -115,6 +108,21 @@ class FlowDriver:
             return FlowSuspended(outcome)
         _finish_after_return(flow)
         return value
+
+    async def _prepare(self, flow: FlowMethods) -> Outcome | None:
+        """Load the flow's records, and set up a new flow. Return an outcome if its function must not be called."""
+        try:
+            if flow.run.claim.epoch > 1 or self._is_undo:
+                await flow.waiter.blocking(flow.journal.load)
+            if flow.run.options.unique is not None and flow.journal.flow is None:
+                if outcome := await wait_for_earlier_undo(flow):
+                    return outcome
+                await inherit_cursors(flow)
+            if flow.version < self._task._spec.version:
+                await flow.adopt_version(self._task._spec.version)
+        except OUTAGES as error:
+            return outage_outcome(error)
+        return flow.waiter.halted
 
     def _body(self, flow: FlowMethods, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], Any]:
         run = flow.run

@@ -278,7 +278,7 @@ class EventWaits:
 async def inherit_cursors(flow: Recorder) -> None:
     """If a new flow with a unique key is a rerun, make it continue the `flow.each` loops of the run before it."""
     claim = flow.run.claim
-    record = replace(_fence(flow), needs_current_workers=True, needs_event_cursors=True)
+    record = replace(flow.journal.fence(), needs_current_workers=True, needs_event_cursors=True)
 
     def inherit() -> None:
         with flow.step_factory.app._shared_store.use() as store:
@@ -308,19 +308,13 @@ async def rerun_if_unread(flow: Recorder, events: EventWaits) -> Outcome | None:
                 rerun = replace(
                     copy, rerun=True, options=replace(copy.options, merged_reruns=run.options.merged_reruns - 1)
                 )
-                store.rerun_if_unread(run.session_id, _fence(flow), events.last_keys, rerun)
+                store.rerun_if_unread(run.session_id, flow.journal.fence(), events.last_keys, rerun)
 
     try:
         await flow.waiter.blocking(enqueue)
     except (*OUTAGES, Refused) as error:
         return outage_outcome(error)
     return None
-
-
-def _fence(flow: Recorder) -> StepRecord:
-    """Return a record that is never stored. The store refuses it if the worker has lost the job."""
-    row = StepRow(flow.run.claim.job_id, flow.journal.round, "", "", 0, StepKind.NOW, _DONE)
-    return replace(flow.journal.record(row, None, WriteMode.FENCE), undo_id=None)
 
 
 def _keep_earliest_event(rows: Sequence[StepRow], store: Store, session_id: bytes, record: StepRecord) -> Recorded:

@@ -67,6 +67,7 @@ class Journal:
         """
         self.flow: FlowRow | None = None
         self.round = 1
+        self.version = 1
         self.last_loaded_seq = 0
         """The highest sequence number among the steps loaded from the store.
 
@@ -114,6 +115,7 @@ class Journal:
         self.memos = {row.key: row.value for row in rows if row.name == MEMO_NAME and row.value}
         rows = [row for row in rows if row.name != MEMO_NAME]
         self.round = flow.round
+        self.version = flow.version
         self._flow_stored = True
         self._has_undo = self._has_undo or flow.undo_id is not None
         self._needs_undo = any(row.undo for row in rows)
@@ -271,6 +273,11 @@ class Journal:
         flow_options = self._run.options
         options = Options(tags=flow_options.tags, headers=flow_options.headers, trace=flow_options.trace)
         return replace(record, undo_id=self._app.ids.job(), undo_options=encode_options(options))
+
+    def fence(self) -> StepRecord:
+        """Return a record that is never stored. The store refuses it if the worker has lost the job."""
+        row = StepRow(self._run.claim.job_id, self.round, "", "", 0, StepKind.NOW, StepState.DONE)
+        return replace(self.record(row, None, WriteMode.FENCE), undo_id=None)
 
     def announce_try(self, row: StepRow) -> None:
         """Report that an attempt of this step is starting, so that the dashboard and `relet flows watch` show it."""

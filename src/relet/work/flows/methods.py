@@ -33,6 +33,7 @@ from relet.work.flows.recorder import Recorder
 from relet.work.flows.results import read_result
 from relet.work.flows.steps import run_step
 from relet.work.flows.tries import StepTry
+from relet.work.flows.versions import adopt_version
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -72,6 +73,14 @@ class FlowMethods(Recorder):
 
     All steps get the same value from that property, so Relet warns the user when a second step reads it.
     """
+
+    @property
+    def version(self) -> int:
+        return self.journal.version
+
+    async def adopt_version(self, version: int) -> None:
+        """Give the flow this code's version, unless older code has begun its current round."""
+        await adopt_version(self, version)
 
     @flow_method
     def step(

@@ -38,6 +38,7 @@ STEP_OPTIONS = (
     "max_crashes",
     "job_options",
     "searchable",
+    "version",
     "atomic",
 )
 """The options that a task may have if a flow runs it with `flow.step`.
