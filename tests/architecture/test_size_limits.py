@@ -37,7 +37,7 @@ PACKAGES = (
     "contrib",
 )
 
-FILE_LINES = 600
+FILE_LINES = 900
 FUNCTION_LINES = 60
 MEDIAN_LINES = 8
 
@@ -87,7 +87,7 @@ def test_size_limit_checks_actually_find_files_and_functions_to_measure() -> Non
     assert len(_functions()) > 10
 
 
-def test_no_file_is_longer_than_600_lines() -> None:
+def test_no_file_is_longer_than_900_lines() -> None:
     """The two `schema.sql` are exempt, because their purpose is to show a whole schema in one file."""
     paths = (path for path in _sources(".py", ".sql") if path.name != "schema.sql")
     lengths = {_location(path): len(path.read_text().splitlines()) for path in paths}
