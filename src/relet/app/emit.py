@@ -9,6 +9,7 @@ from relet.codec import encode_event
 from relet.formats.textsafe import storable_text
 from relet.job.idempotency import key_digest
 from relet.job.steps import checked_name
+from relet.store.connections.current import RUNNING
 from relet.store.external_tx.django import run_in_orm_thread
 from relet.store.port.flows import NewEvent
 
@@ -74,6 +75,11 @@ class EventMixin(EnqueueMixin):
 
     def _build_event(self, event: str, value: object, by: str, key: str | int | UUID | None) -> NewEvent:
         name = checked_name(event, "The name of an event")
+        if (run := RUNNING.get(None)) is not None and run.between_steps is not None and key is None:
+            run.between_steps.warn_once(
+                f"This flow emits {name!r} outside a step, so it sends the event again each time it resumes. Emit it in "
+                "a step, with idempotency_key=relet.current().idempotency_key."
+            )
         text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
         event_id = self.ids.job() if key is None else _id_for_key(name, key)
         return NewEvent(event_id, name, text, storable_text(self._audit_user(by), 300))

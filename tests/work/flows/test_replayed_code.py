@@ -167,6 +167,29 @@ def test_flow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: H
 
 
 @one_engine
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("in_step", "key", "warnings"), [(False, None, 1), (True, None, 0), (False, "once", 0)])
+def test_emit_between_steps_warns_unless_it_has_a_key(app: App, t: Harness, is_async, in_step, key, warnings):
+    def credit() -> None:
+        app.emit("credited", idempotency_key=key)
+
+    async def acredit() -> None:
+        await app.aemit("credited", idempotency_key=key)
+
+    def transfer(flow: Flow) -> None:
+        _ = flow.step(credit) if in_step else credit()
+        flow.sleep("1d")
+
+    async def atransfer(flow: AsyncFlow) -> None:
+        await (flow.step(acredit) if in_step else acredit())
+        await flow.sleep("1d")
+
+    job = app.task(atransfer if is_async else transfer).enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert ["emits 'credited' outside a step" in line for line in warnings_of(job)] == [True] * warnings
+
+
+@one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
 @pytest.mark.parametrize("result", [None, 7])
 def test_flow_warns_once_if_an_undo_task_cannot_accept_the_step_result(
