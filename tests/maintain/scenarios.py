@@ -113,6 +113,16 @@ def late_job(rig: Rig) -> Case:
     return Case(task, job(job_ids[1]), "ready")
 
 
+@scenario(late_jobs.EndStuckJobs)
+def late_job_that_no_worker_may_take(rig: Rig) -> Case:
+    job_ids = put(rig.store, *news(3, needs=("host=gone",)))
+    rig.refuse("insert", "finished", "job_id", job_ids[1])
+    rig.advance(2 * SECOND)
+    worker = Worker(rig.store, lease_us=DAY)
+    task = late_jobs.EndStuckJobs({"t": StartLimits(SECOND)}, lambda: worker.id, len, rig.work, rig.clock)
+    return Case(task, job(job_ids[1]), "ready")
+
+
 @scenario(tasks.Reclaim)
 def lapsed_session(rig: Rig) -> Case:
     sessions = sorted(Worker(rig.store, name).id for name in NAMES)

@@ -9,6 +9,9 @@ from relet.job.outcome import Ended, Outcome
 
 LATE_ENDS = (Ended.EXPIRE, Ended.DEADLINE)
 
+LATE_BATCH = 200
+"""How many late jobs one transaction ends. Fresh jobs move ahead only between two batches, so it must be short."""
+
 _EXPIRED = Outcome(Ended.EXPIRE, error="it was not started before it expired", started=False)
 _PAST_DEADLINE = Outcome(Ended.DEADLINE, error="its deadline had passed before this attempt", started=False)
 

@@ -1,6 +1,7 @@
-"""End backlogs of jobs that have expired or passed their deadline behind a limit.
+"""End the jobs that have expired or passed their deadline, if no claim would reach them soon.
 
-Nothing polls for such backlogs. A worker learns of one when it claims a late job from it.
+A worker learns of a backlog behind a limit when it claims a late job from it. No claim reveals the jobs that no worker
+may take, so it polls for those.
 """
 
 from __future__ import annotations
@@ -8,16 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from relet.job.job import Claim, Flag, Options
-from relet.job.lateness import LATE_ENDS, StartLimits
+from relet.job.lateness import LATE_BATCH, LATE_ENDS, StartLimits
 from relet.job.outcome import Outcome
 from relet.job.settlement import Settle
 from relet.maintain.tasks import BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import FAR_PAST, HOUR, MS, SECOND, Clock
+from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
-from relet.store.port.values import Backlog
+from relet.store.port.values import Backlog, LanePosition
 
-LATE_BATCH = 200
-"""How many late jobs one transaction ends. Fresh jobs move ahead only between two batches, so it must be short."""
+SEARCH_PAGE = 2_000
+"""How many jobs of a lane are read at a time, in search of late jobs that no worker may take."""
 
 OVERTAKE_EVERY_US = SECOND // 2
 """How often the fresh jobs of a backlog are searched, which reads all of its late jobs."""
@@ -75,3 +77,54 @@ class EndLateJobs:
         if ended.has_more:
             return BATCH_PAUSE_US
         return SECOND if store.isolation.has_skipped_items else MS
+
+
+class EndStuckJobs:
+    """End the late jobs that no live worker may take, for example because the host that they require is gone.
+
+    Each run searches one page of one lane. The lanes take turns, so that a long one does not delay the others.
+    """
+
+    name = "end stuck jobs"
+    every_us = 10 * SECOND
+    runs_when = PendingWork.READY
+
+    def __init__(
+        self,
+        tasks: Mapping[str, StartLimits],
+        session: Callable[[], bytes | None],
+        report: Callable[[Sequence[Settle]], None],
+        notify_work: NotifyWork,
+        clock: Clock,
+    ) -> None:
+        """`report` receives the saved outcomes."""
+        self._tasks = tasks
+        self._session = session
+        self._report = report
+        self._notify_work = notify_work
+        self._clock = clock
+        self._searches: dict[tuple[str, int], LanePosition] = {}
+        """The position at which each unfinished search continues, by lane."""
+        self._find_lanes_at = FAR_PAST
+
+    def run(self, store: Store) -> int | None:
+        if (session_id := self._session()) is None:
+            return None
+        now = self._clock.steady()
+        if not self._searches or now >= self._find_lanes_at:
+            self._find_lanes_at = now + self.every_us
+            for front in store.stuck_lanes(session_id):
+                self._searches.setdefault((front.queue, front.rank), front)
+        if not self._searches:
+            return None
+        lane = next(iter(self._searches))
+        search = store.end_stuck_jobs(session_id, self._searches.pop(lane), self._tasks, SEARCH_PAGE)
+        if search.next is not None:
+            self._searches[lane] = search.next
+        if search.settles:
+            self._report(search.settles)
+            self._notify_work(again=True)
+        if not self._searches:
+            return SECOND if store.isolation.has_skipped_items else None
+        # A search that finds nothing goes slowly, because its jobs may have no limit and stay for days.
+        return BATCH_PAUSE_US if search.settles else 100 * MS + search.jobs_read * MS

@@ -109,8 +109,8 @@ class PendingCheck:
         if session_id is not None and PendingWork.SESSION_CHANGED not in self.pending:
             self.skip_polls_until = now + IDLE_US + LATE_US
         if self._in_reserve:
-            # Enough other workers are doing background work, so leave the slow deletion of old jobs to them.
-            self.pending -= {PendingWork.ENDS}
+            # Enough other workers are doing background work, so leave the slow searches and deletions to them.
+            self.pending -= {PendingWork.ENDS, PendingWork.READY}
             return self.every_us if self.pending & _TIME_CRITICAL else RESERVE_SLOWDOWN * self.every_us
         if progress != self._seen or PendingWork.DUE in self.pending:
             self._seen = progress

@@ -265,6 +265,10 @@ class Harness:
             self._run_maintenance()
             claimer = worker or self._worker
             claim = claimer.claim(tasks)
+            if claim is None and (ended := claimer.end_stuck_jobs()):
+                for job in ended:
+                    self._call_dead_hooks(job.job_id)
+                continue
             if claim is None or claim.hold is None:
                 return claim
             claimer.settle(*claimer.run(claim))

@@ -19,10 +19,11 @@ from relet.context.context import enter
 from relet.errors import UsageError
 from relet.job.chunk import ChunkKey, chunk_key
 from relet.job.job import Claim, ClaimKey, options_of
+from relet.job.lateness import LATE_BATCH
 from relet.job.outcome import Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
 from relet.job.steps import StepRow
-from relet.maintain.late_jobs import LATE_BATCH, backlogs_behind
+from relet.maintain.late_jobs import SEARCH_PAGE, backlogs_behind
 from relet.runtime.clock import Clock, Rng
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.run_locks import RunMark
@@ -233,6 +234,17 @@ class ManualWorker:
                 settles, has_more = self._store.end_late_jobs(
                     self.session_id, backlog, tasks, LATE_BATCH, overtake=False
                 )
+                ended += settles
+        self._record_durations(ended, [SettleAnswer.ACCEPTED] * len(ended))
+        return ended
+
+    def end_stuck_jobs(self) -> list[Settle]:
+        """End the late jobs that no worker may take, and return them."""
+        ended: list[Settle] = []
+        for position in self._store.stuck_lanes(self.session_id):
+            tasks = {name: start_limits_of(task) for name, task in self._registry.items()}
+            while position is not None:
+                settles, _, position = self._store.end_stuck_jobs(self.session_id, position, tasks, SEARCH_PAGE)
                 ended += settles
         self._record_durations(ended, [SettleAnswer.ACCEPTED] * len(ended))
         return ended

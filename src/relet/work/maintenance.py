@@ -13,7 +13,7 @@ from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.due_times import CorrectRetries, CorrectSchedules
 from relet.maintain.flows import DeliverToFlows, SweepFlows
 from relet.maintain.inbox import ProcessInbox
-from relet.maintain.late_jobs import EndLateJobs
+from relet.maintain.late_jobs import EndLateJobs, EndStuckJobs
 from relet.maintain.metrics import PublishCounts, WriteMetrics
 from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.node_health import node_health_tasks
@@ -113,7 +113,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
             fired_once=parts.fired_once,
         ),
         ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock), parts.clock), notify_work, emit),
-        _late_jobs_task(parts),
+        *_late_job_tasks(parts),
         RecordPasses(parts.runner.unreported_passes, parts.runner.mark_passes_reported),
         _metrics_task(parts, settings.health_rules, pending_check),
         ReportMissingKeys(tuple(settings.queues), emit),
@@ -183,15 +183,17 @@ def downtime_tracker(worker: str, connectivity: Connectivity, clock: Clock) -> D
     return DowntimeTracker(worker, connectivity, clock, slept, cpu_us)
 
 
-def _late_jobs_task(parts: WorkerParts) -> EndLateJobs:
-    return EndLateJobs(
-        parts.runner.late_backlogs,
-        {name: start_limits_of(task) for name, task in local_tasks(parts.declared_tasks).items()},
-        lambda: None if parts.is_leaving() else parts.heartbeat_thread.session_id,
-        parts.runner.report_late_jobs,
-        parts.notify_work,
-        parts.clock,
-    )
+def _late_job_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
+    def session() -> bytes | None:
+        return None if parts.is_leaving() else parts.heartbeat_thread.session_id
+
+    declared = {name: start_limits_of(task) for name, task in parts.declared_tasks.items()}
+    local = {name: declared[name] for name in local_tasks(parts.declared_tasks)}
+    report = parts.runner.report_late_jobs
+    return [
+        EndLateJobs(parts.runner.late_backlogs, local, session, report, parts.notify_work, parts.clock),
+        EndStuckJobs(declared, session, report, parts.notify_work, parts.clock),
+    ]
 
 
 def _seat_task(parts: WorkerParts) -> AcquireSeat:

@@ -11,7 +11,7 @@ from typing import Protocol
 from relet.job.lateness import StartLimits
 from relet.rules.retention import Retention, WorkerRetention
 from relet.store.port.pending_work import PendingWork
-from relet.store.port.values import Backlog, EndedLateJobs, Pruned
+from relet.store.port.values import Backlog, EndedLateJobs, LanePosition, LaneSearch, Pruned
 
 
 class MaintenancePort(Protocol):
@@ -36,6 +36,16 @@ class MaintenancePort(Protocol):
         With `overtake`, if the whole batch was late, the first jobs that are too young to be late move to the front.
         Finding them reads the whole backlog.
         """
+        ...
+
+    def stuck_lanes(self, session_id: bytes) -> list[LanePosition]:
+        """Return the front of each lane whose first job no live worker may take, unless its queue is paused."""
+        ...
+
+    def end_stuck_jobs(
+        self, session_id: bytes, start: LanePosition, tasks: Mapping[str, StartLimits], limit: int
+    ) -> LaneSearch:
+        """Read up to `limit` jobs of a lane, and end the late ones that no live worker may take, as `end_late_jobs` does."""
         ...
 
     def newer_peers(self, session_id: bytes, most: int) -> int:

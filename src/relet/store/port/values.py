@@ -165,6 +165,23 @@ class EndedLateJobs(NamedTuple):
     has_more: bool
 
 
+class LanePosition(NamedTuple):
+    """A position among the ready jobs of one queue and priority."""
+
+    queue: str
+    rank: int
+    seq: int
+
+
+class LaneSearch(NamedTuple):
+    """The result of searching one page of a lane for late jobs that no worker may take."""
+
+    settles: Sequence[Settle]
+    jobs_read: int
+    next: LanePosition | None
+    """Where the search continues, or None if it is complete."""
+
+
 class JobProgress(NamedTuple):
     """A progress report of a running job. The store ignores the report if the worker no longer owns the job."""
 

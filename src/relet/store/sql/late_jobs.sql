@@ -1,4 +1,5 @@
--- Ending the jobs that became too late while a limit held them up. See `jobs/late_jobs.py`.
+-- Ending the jobs that became too late while a limit held them up, or no worker could take them.
+-- See `jobs/late_jobs.py`.
 
 -- name: late_ready_front
 -- Lock and return the first ready jobs of a lane, as their next claims would describe them. The jobs that were moved to
@@ -21,6 +22,26 @@ from (
     for update skip locked) w
 lookup join relet.job j on j.id = w.job_id
 where w.edges <= 0 and not exists (select 1 from relet.control c where c.job_id = w.job_id);
+
+-- name: late_ready_page
+-- Return the ready jobs of a lane from a position on, each with its position and requirements. This takes no locks.
+select r.seq, r.needs,
+       r.job_id, r.epoch + 1, r.task, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at,
+       j.options, j.created_at
+from (select r.* from relet.ready r where r.queue = :queue and r.rank = :rank and r.seq >= :seq order by r.seq limit :limit) r
+lookup join relet.job j on j.id = r.job_id;
+
+-- name: late_ready_one
+-- Lock and return one ready job, as `late_ready_front` does.
+select r.job_id, r.epoch + 1, r.task, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at,
+       j.options, j.created_at
+from (select r.* from relet.ready r where r.job_id = :job_id for update skip locked) r
+lookup join relet.job j on j.id = r.job_id
+where not exists (select 1 from relet.control c where c.job_id = r.job_id);
+
+-- name: lane_front
+-- Return the task and the requirements of the first ready job of a lane.
+select r.queue, r.rank, r.seq, r.task, r.needs from relet.ready r where r.queue = :queue and r.rank = :rank order by r.seq limit 1;
 
 -- name: late_claim
 -- Record a claim of a locked job. The same transaction settles it.

@@ -59,6 +59,8 @@ select
     exists (select 1 from relet.alert_channel where relet.alert_check_at() - relet.now_us() not between 1 and 600000000),
     -- INBOX
     relet.inbox_has_rows(),
+    -- READY
+    (select min(r.queue) from relet.ready r) is not null,
     -- ASKED
     :session_id is not null and (
         exists (select 1 from relet.breaker b where b.opened_at is not null)
