@@ -168,7 +168,7 @@ def skip(call: Invocation, params: OneStep) -> StepSkipped:
 
 
 class RetryFrom(OneStep):
-    """A flow that has failed permanently, and the step from which to retry it."""
+    """A dead or waiting flow, and the step from which to retry it."""
 
     dry_run: bool = False
     dependents: bool = False
@@ -188,13 +188,13 @@ class StepsReset(Record, frozen=True):
 
 @act("dead.retry-from", "/dead/{id}/retry-from")
 def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
-    """Retry a dead flow, and run this step and all later ones again. With `dry_run`, only list those steps."""
+    """Run this step of a dead or waiting flow again, and all later ones. With `dry_run`, only list those steps."""
     job_id = as_uuid(params.id)
     rows = call.store.retry_flow_from(
         job_id.bytes, params.step, call.by, dry_run=params.dry_run, dependents=params.dependents
     )
     if rows is None:
-        raise NotFound(f"There is no dead letter {job_id}. It may have been retried or deleted.")
+        raise NotFound(f"There is no dead or waiting flow {job_id}. It may have finished, or been deleted.")
     call.audit.done = int(not params.dry_run)
     still_cancelled = 0 if params.dry_run else report_cancelled(call, [job_id.bytes])
     return StepsReset(job_id, [row.label for row in rows], params.dry_run, still_cancelled)

@@ -88,7 +88,7 @@ def test_retry_cannot_repeat_a_finished_step_that_has_an_undo_action(app: App, t
         app.dead.retry_from(job.id, "charge[postage]")
     assert app.dead.retry_from(job.id, "sleep") == ["sleep", "ship"]
     assert CURRENT_FLOWS in row(app, undo_job(app, job)).needs
-    with pytest.raises(NotFound, match="no dead letter"):
+    with pytest.raises(NotFound, match="no recorded step named 'sleep'"):
         app.dead.retry_from(job.id, "sleep")
     shop.breaks(ship=Reject())
     t.play("2d")
@@ -247,3 +247,55 @@ def test_retrying_a_flow_from_an_earlier_step_survives_a_crash_at_any_point(
 
     monkeypatch.setattr(t, "_work_with_faults", work_and_retry)
     assert t.crash_everywhere(export.flow, reset=export.keys.clear, check=check) > 30
+
+
+def waiting_export(app: App, t: Harness) -> tuple[list[str], Job[Any]]:
+    """Start a flow that pays, fetches a link, and waits for its confirmation. Also return the keys of the links."""
+    shop = Shop(app)
+    keys = list[str]()
+
+    @app.task(name="export")
+    def export(flow: Flow) -> int:
+        flow.step(shop.charge.call(1), undo=app.tasks["refund"])
+        flow.step(lambda: keys.append(relet.current().idempotency_key), name="link")
+        return flow.wait_for("confirmed", int)
+
+    job = export.enqueue()
+    t.run_until_idle()
+    return keys, job
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_waiting_flow_restarts_from_step_without_undo(app: App, t: Harness, is_answered: bool):
+    keys, job = waiting_export(app, t)
+    if is_answered:
+        app.emit("confirmed", 1)
+        t._run_maintenance()
+        assert job.state == "ready"
+    assert app.dead.retry_from(job.id, "link", dry_run=True) == ["link", "confirmed"]
+    assert app.dead.retry_from(job.id, "link", by="ann") == ["link", "confirmed"]
+    t.run_until_idle()
+    assert (job.state, len(set(keys)), undo_job(app, job).state) == ("scheduled", 2, "waiting")
+    assert any("ann, from the step link" in line.message for line in job.logs)
+    app.emit("confirmed", 2)
+    t.run_until_idle()
+    assert (job.result(0), len(keys)) == (2, 2)
+
+
+def test_waiting_flow_keeps_result_that_its_undo_needs(app: App, t: Harness):
+    _, job = waiting_export(app, t)
+    with pytest.raises(Refused, match="relet jobs cancel"):
+        app.dead.retry_from(job.id, "charge")
+    assert list(steps(app, job)) == ["charge", "link", "confirmed"]
+
+
+def test_running_or_finished_flow_cannot_restart_from_step(app: App, t: Harness):
+    keys, job = waiting_export(app, t)
+    app.emit("confirmed", 1)
+    claim = t._claim_startable(["export"])
+    with pytest.raises(Refused, match="while it is running"):
+        app.dead.retry_from(job.id, "link")
+    t._worker.settle(*t._worker.run(claim))
+    with pytest.raises(NotFound, match="no dead or waiting flow"):
+        app.dead.retry_from(job.id, "link")
+    assert (job.result(0), len(keys)) == (1, 1)

@@ -142,7 +142,7 @@ class Dead(AdminNamespace):
     def retry_from(
         self, job_id: UUID | str, step: str, *, dependents: bool = False, dry_run: bool = False, by: str = ""
     ) -> Sequence[str]:
-        """Retry a permanently failed flow (a durable workflow), and repeat some steps that it had already completed.
+        """Retry a dead or waiting flow (a durable workflow), and repeat some steps that it had already completed.
         Use this, for example, if a step fetched data that is now out of date.
 
         A flow saves the result of each of its steps, and a normal retry reuses those results. With `retry_from`, the
@@ -162,9 +162,9 @@ class Dead(AdminNamespace):
         Repeating the step would discard its saved result, the receipt that `refund` needs. `retry_from` therefore
         raises Refused for any step with `undo=` that may already have taken effect.
 
-        Raises NotFound if there is no permanently failed flow with this id, or if it has no such step. Raises
-        UniqueConflict if the flow's task has the option `unique`, and another job has taken the same key in the
-        meantime.
+        Raises NotFound if the flow has finished, does not exist or has no such step, and Refused while it is running.
+        Raises UniqueConflict if a dead flow's task has the option `unique`, and another job has taken the same key in
+        the meantime.
         """
         from relet.operations import flows
 

@@ -44,7 +44,9 @@ def configure(parser: Parser) -> None:
         add_selection_arguments(subparser, add_dead_filter)
     _add_argument_flags(retry)
     add_dependents_flag(retry)
-    retry.add_argument("--from", dest="step", metavar="STEP", help="for one flow: run this and all later steps again")
+    retry.add_argument(
+        "--from", dest="step", metavar="STEP", help="for one dead or waiting flow: run this and all later steps again"
+    )
     resolve.add_argument("--notes", default="", help="what was done about it")
     resolve.add_argument("--reopen", action="store_true", help="mark them as unresolved instead")
     remove.add_argument("--resolved", action="store_true", help="with a filter: only resolved ones")
@@ -139,14 +141,14 @@ def run_retry(host: CommandHost, args: Namespace, out: Output) -> int:
         return _retry_from(host, args, out, arguments)
     action = _action("retry", "retried", dead.retry_many, dead.retry)
     if args.dependents:
-        action = replace(action, resolve_id=_resolve_dead_or_retried_id)
+        action = replace(action, resolve_id=_resolve_dead_or_other_id)
     try:
         return apply_retry(host, args, out, action, **arguments)
     except PayloadError as error:
         raise Refused(str(error)) from None
 
 
-def _resolve_dead_or_retried_id(store: Store, text: str) -> str:
+def _resolve_dead_or_other_id(store: Store, text: str) -> str:
     try:
         return resolve_dead_letter_id(store, text)
     except NotFound:
@@ -156,10 +158,10 @@ def _resolve_dead_or_retried_id(store: Store, text: str) -> str:
 def _retry_from(host: CommandHost, args: Namespace, out: Output, arguments: dict[str, Any]) -> int:
     if len(args.ids) != 1 or args.all or arguments or _filter_values(args):
         raise UsageError(
-            "--from retries a flow from a chosen step. It needs exactly one dead flow, without filters or new "
-            "arguments. Nothing was changed."
+            "--from retries a flow from a chosen step. It needs exactly one dead or waiting flow, without filters "
+            "or new arguments. Nothing was changed."
         )
-    job_id = resolve_dead_letter_id(host.store, args.ids[0])
+    job_id = _resolve_dead_or_other_id(host.store, args.ids[0])
     reset = host.perform(flows.retry_from, id=job_id, step=args.step, dependents=args.dependents, dry_run=args.dry_run)
     out.record(reset, lambda: map(out.safe_line, to_output(reset)["steps"]))
     steps = plural(len(reset.steps), "step")

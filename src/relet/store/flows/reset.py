@@ -1,4 +1,4 @@
-"""Let an operator retry a failed flow from a chosen step, by resetting that step and all later ones.
+"""Let an operator retry a dead or waiting flow from a chosen step, by resetting that step and all later ones.
 
 A reset soft-deletes the steps' rows: it makes their `round` column negative. Event delivery, undo jobs and displays
 ignore such rows. A step that runs again gets a new row.
@@ -29,7 +29,7 @@ from relet.store.port.flows import FlowRow
 
 
 def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
-    """Return the saved steps that must run again when a user retries a dead flow from a chosen step.
+    """Return the saved steps that must run again when a user retries a flow from a chosen step.
 
     `step` is the label of the chosen step. The result holds that step, and every step that the flow reached after it.
     Raises NotFound if the flow has no such step, and Refused if the steps cannot be reset.
@@ -75,21 +75,25 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
     held = {child.job_id for child in child_flows if child.undo_state is State.WAITING}
     needed = [children[job_id] for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in held])]
     if undoable_steps := [*steps_to_undo(rows), *needed]:
+        start_over = (
+            f"undo the flow and retry it from the beginning: relet dead undo {id_text(flow.job_id)}"
+            if flow.state is State.DEAD
+            else f"cancel the flow, which undoes them, and enqueue a new one: relet jobs cancel {id_text(flow.job_id)}"
+        )
         raise Refused(
             f"{cannot_retry_from_step}: these steps could then no longer be undone: "
             f"{listed([row.label for row in undoable_steps])}. Undoing them needs their saved results, which the retry "
-            "would discard. Nothing was changed. Choose a later step, or undo the flow and retry it from the "
-            f"beginning: relet dead undo {id_text(flow.job_id)}"
+            f"would discard. Nothing was changed. Choose a later step, or {start_over}"
         )
 
 
 def reset_records(tx: Tx, rows: Sequence[StepRow]) -> None:
-    """Reset these saved steps of a failed flow, so that they run again when the flow is retried.
+    """Reset these saved steps of a flow, so that they run again when the flow is retried.
 
     Before this call:
 
     - Number all new events with `assign_positions`, so that the flow can ignore those from before its retry.
-    - Lock the flow's dead-letter row.
+    - Lock the flow's state row, which must not be in `running`.
     """
     params = [asdict(row) | {"n": int(row.has_succeeded)} for row in sorted(rows, key=lambda row: (row.name, row.key))]
     discard_children(tx, rows)

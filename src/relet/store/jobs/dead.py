@@ -45,6 +45,7 @@ from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
 from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
 from relet.store.jobs.dependents import RetryRefused, refuse_cycles, restore_after_retry, restore_dependents
+from relet.store.jobs.reorder import PENDING_STATES
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, mention_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
@@ -107,7 +108,8 @@ class DeadLetterMethods(StoreMethods):
     ) -> list[StepRow] | None:
         if dry_run:
             with self._db.read() as tx:
-                return records_to_reset(tx, job_id, step) if tx.all("dead_letter", job_id=job_id) else None
+                is_known = tx.all("dead_letter", job_id=job_id) or _is_active_flow(tx, job_id)
+                return records_to_reset(tx, job_id, step) if is_known else None
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             if tx.all("event_without_position"):
@@ -115,7 +117,7 @@ class DeadLetterMethods(StoreMethods):
                 # The flow ignores those events.
                 assign_positions(tx)
             if not (letters := _lock_letters(tx, [job_id])):
-                return None
+                return _restart_waiting_flow(tx, job_id, step, by)
             refuse_child_retry(tx, job_id, options_of(letters[0].options))
             rows = records_to_reset(tx, job_id, step)
             unique_flags = {job_id: _take_unique(tx, *letters[0])}
@@ -175,6 +177,27 @@ class _LockedLetter(NamedTuple):
 
     def with_keys(self, keys: Mapping[str, Any]) -> _LockedLetter:
         return self._replace(options=encode_options(replace(options_of(self.options), **keys)))
+
+
+def _is_active_flow(tx: Tx, job_id: bytes) -> bool:
+    return any(flow.undoes is None and not flow.state.ended for flow in flows_among(tx, [job_id]))
+
+
+def _restart_waiting_flow(tx: Tx, job_id: bytes, step: str, by: str) -> list[StepRow] | None:
+    """Reset the steps of a flow that no worker holds, and wake it. Return None if the job is not an active flow."""
+    is_locked = any(tx.each(f"lock_{state}", [{"job_id": job_id}]) for state in PENDING_STATES)
+    if not _is_active_flow(tx, job_id):
+        return None
+    if not is_locked:
+        raise Refused(
+            f"Job {UUID(bytes=job_id)} cannot be retried from a step while it is running. Nothing was changed. Try "
+            "again when it waits."
+        )
+    rows = records_to_reset(tx, job_id, step)
+    reset_records(tx, rows)
+    tx.run("flow_restart_log", job_id=job_id, message=storable(f"retried by {by}, from the step {rows[0].label}"))
+    tx.many("flow_wake", [{"job_id": job_id}])
+    return rows
 
 
 def _leaves_line(job_id: bytes) -> Moved:

@@ -268,11 +268,11 @@ class FlowPort(Protocol):
     def retry_flow_from(
         self, job_id: bytes, step: str, by: str, *, dry_run: bool = False, dependents: bool = False
     ) -> list[StepRow] | None:
-        """Retry a dead flow from the step labelled `step`, so that this step and all later ones run again.
+        """Retry a dead or waiting flow from the step labelled `step`, so that this step and all later ones run again.
 
         Steps are ordered by when the flow first requested them. Returns the steps that were reset, or None if the job
-        is not in the dead letters. Raises NotFound if the flow has no such step, Refused if a step cannot be reset, and
-        UniqueConflict as `retry_dead` does.
+        is neither dead nor an active flow. Raises NotFound if it has no such step, Refused if it is running or a step
+        cannot be reset, and UniqueConflict as `retry_dead` does.
         """
         ...
 

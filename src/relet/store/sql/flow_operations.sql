@@ -19,6 +19,16 @@ set generation = relet.step.generation + excluded.generation, started_at = exclu
 -- name: flow_mark_reset
 update relet.flow set reset_round = round where job_id = :job_id;
 
+-- name: flow_restart_log
+-- Log who retried a waiting flow, as `retry_log` does for a dead one.
+insert into relet.log_line (job_id, epoch, n, at, level, message, fields)
+select :job_id, p.epoch,
+       coalesce((select max(l.n) from relet.log_line l where l.job_id = :job_id and l.epoch = p.epoch and l.n >= 0), 0) + 1,
+       relet.now_us(), 'info', :message, null
+from (select s.epoch from relet.scheduled s where s.job_id = :job_id
+      union all select r.epoch from relet.ready r where r.job_id = :job_id
+      union all select w.epoch from relet.waiting w where w.job_id = :job_id) p;
+
 -- name: step_generations
 -- Return the records of a round that have been reset, each with its generation.
 select s.name, s.key, s.generation from relet.step s where s.job_id = :job_id and s.round = 0 - :round;

@@ -154,11 +154,12 @@ def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) 
 
 
 def _retry_choices(flow: FlowInfo, steps: Sequence[StepInfo]) -> list[str]:
-    """Return the labels of the steps from which a failed flow can be retried.
+    """Return the labels of the steps from which a dead or waiting flow can be retried.
 
     Child jobs that were started together appear as one choice, under the first job's label.
     """
-    if flow.state is not State.DEAD or flow.undo_state not in (None, State.WAITING) or flow.task.endswith(UNDO_SUFFIX):
+    is_dead_or_waiting = flow.state in (State.DEAD, State.SCHEDULED)
+    if not is_dead_or_waiting or flow.undo_state not in (None, State.WAITING) or flow.task.endswith(UNDO_SUFFIX):
         return []
     labels: dict[object, str] = {}
     for step in (step for step in steps if step.round == flow.round):
