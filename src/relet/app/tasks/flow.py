@@ -20,7 +20,7 @@ import copy
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from datetime import datetime
 from itertools import count
-from typing import Any, Literal, NoReturn, Protocol, Self, TypeVar, assert_never, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, Self, TypeVar, assert_never, overload
 from uuid import UUID, uuid5
 
 from relet.app.tasks.flow_calls import must_be_awaited
@@ -33,6 +33,9 @@ from relet.formats.moment import from_at
 from relet.formats.textsafe import shown
 from relet.job.retry import Retry
 from relet.job.steps import checked_name
+
+if TYPE_CHECKING:
+    import asyncio
 
 Key = str | int | UUID
 R = TypeVar("R")
@@ -72,6 +75,8 @@ class FlowRunMethods(Protocol):
     async def next_message(self, event: str, hint: Any, idle: Duration | None, key: str) -> tuple[str, Any] | None: ...
 
     async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn: ...
+
+    async def cancel(self, branch: asyncio.Future[Any]) -> bool: ...
 
     def share_events(self, call: Call[Any], name: str | None, key: str) -> None: ...
 
@@ -484,6 +489,21 @@ class AsyncFlow(FlowContext):
     ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
         """Enqueue the calls as one batch and wait for their results, as `Flow.run_all` does."""
         return await self._run_all(calls, key, name, return_exceptions)
+
+    @must_be_awaited
+    async def cancel(self, branch: asyncio.Future[Any], /) -> bool:
+        """Cancel the child job that a concurrent `flow.run` waits for, even if it has started, and wait until it ends.
+
+        - `branch`: the asyncio task of that call, as in `asyncio.ensure_future(flow.run(…))`. For `flow.run_all`, all
+          unfinished children are cancelled. For any other flow method, the asyncio task itself is cancelled.
+
+        A child flow is then undone, as after any cancellation. A started job that is not a flow and has an `undo=` is
+        left to finish, because it could not be undone halfway.
+
+        Returns True if the branch was cancelled. Returns False if it has ended otherwise, for example because the child
+        succeeded at the last moment. `branch.result()` then gives its result, or raises its error.
+        """
+        return await self._methods.cancel(branch)
 
     @must_be_awaited
     async def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:

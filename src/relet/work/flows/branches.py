@@ -230,6 +230,10 @@ class LoopWaiter(Waiter):
         self._order.on_activity()
         task.add_done_callback(self._on_branch_done)
 
+    def cancel_branch(self, branch: Branch) -> None:
+        """Cancel the child jobs that this asyncio task waits for, or else the task itself. See `AsyncFlow.cancel`."""
+        self._order.cancel_branch(branch)
+
     def _on_branch_done(self, task: Branch) -> None:
         self._live.discard(task)
         self._order.reaction.branches.discard(task)

@@ -183,6 +183,9 @@ class _DryRecorder(FlowMethods):
     async def adopt_version(self, version: int) -> None:
         """Keep the stored version in a dry run."""
 
+    async def cancel_children(self, rows: Sequence[StepRow]) -> None:
+        """Cancel nothing in a dry run."""
+
     async def pass_on_unread_events(self) -> None:
         """Enqueue nothing in a dry run."""
 

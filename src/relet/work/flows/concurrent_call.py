@@ -38,9 +38,6 @@ class Phase(Enum):
     """The result of a call such as `flow.step` is saved, but has not been returned to the flow's code yet."""
 
 
-_UNINTERRUPTIBLE = (Phase.STARTING, Phase.WRITING)
-
-
 class Scheduler(Protocol):
     """Decides when a flow's concurrent calls, such as `flow.step`, may begin their work and return their results."""
 
@@ -78,6 +75,11 @@ class ConcurrentCall:
         self.cancelled = False
         self._scheduler = scheduler
         self._resumed: asyncio.Future[None] | None = None
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether the call may be writing to the store, and so must not be interrupted."""
+        return self.phase in (Phase.STARTING, Phase.WRITING)
 
     async def wait_to_begin(self, phase: Phase, *, is_new: bool) -> None:
         """Wait until this step may start, and then set its state to `phase`.
@@ -131,7 +133,7 @@ class ConcurrentCall:
         after the deletion, and would then recreate the row.
         """
         self.cancelled = True
-        if self.phase not in _UNINTERRUPTIBLE:
+        if not self.is_writing:
             self.task.cancel()
 
     async def _pause(self, phase: Phase) -> None:

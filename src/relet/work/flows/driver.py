@@ -171,7 +171,8 @@ def _warn_of_abandoned_children(flow: Recorder) -> None:
     ]:
         flow.run.warn(
             f"These child jobs had already started when the flow cancelled their branches: {_short_list(started)}. "
-            "They were not stopped, and they are not undone, because the flow has succeeded."
+            "They were not stopped, and they are not undone, because the flow has succeeded. To stop such a job, use "
+            "await flow.cancel(task) instead of task.cancel()."
         )
 
 

@@ -27,6 +27,9 @@ _LAG_US = 60 * SECOND
 `may_have_passed` allows for this error when it checks whether one step started after another had ended.
 """
 
+CANCEL_BATCH_SIZE = 500
+"""The number of child jobs that are cancelled in one transaction."""
+
 
 class Journal:
     """The in-memory copy of a flow's stored steps, waits and child jobs (one row each) during one run.
@@ -295,6 +298,32 @@ class Journal:
             return [Recorded()] * len(records)
         with self._app._shared_store.use() as store:
             return store.record_steps(self._run.session_id, records, jobs, batches)
+
+    def cancel_children(self, rows: Sequence[StepRow], reason: str) -> None:
+        """Cancel the child jobs of these steps. This call blocks.
+
+        A job that has already started and was declared with `undo=` is left to finish, because a half-finished job
+        could not be undone.
+        """
+        jobs = [row.child_id for row in rows if row.child_id and not (row.undo and self._has_begun(row.child_id))]
+        for at in range(0, len(jobs), CANCEL_BATCH_SIZE):
+            with self._app._shared_store.use() as store:
+                store.cancel_many(
+                    jobs[at : at + CANCEL_BATCH_SIZE],
+                    reason,
+                    self._run.claim.task,
+                    self._app.settings.cancel_grace_us,
+                )
+
+    def _has_begun(self, job_id: bytes) -> bool:
+        """Return True if this child job has already started, and so should be left to finish.
+
+        A child that is itself a flow always gives False. It is safe to cancel at any time, because it undoes its own
+        steps.
+        """
+        with self._app._shared_store.use() as store:
+            job = store.insights.job(job_id)
+            return job is not None and job.starts > 0 and store.insights.flow(job_id) is None
 
     def apply_answer(self, record: StepRecord, answer: Recorded) -> bool:
         """Update the in-memory copy of a step with the store's reply to saving that step.

@@ -6,17 +6,18 @@ and returns the saved result.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from functools import partial
 from types import CoroutineType
-from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, assert_never
+from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, assert_never, cast
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from relet.app.tasks.task import AnyTask, Call
-from relet.errors import UsageError
+from relet.errors import JobCancelled, UsageError
 from relet.formats.duration import Duration
 from relet.formats.moment import end_of_wait, from_at
 from relet.job.outcome import Outcome
@@ -25,11 +26,14 @@ from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
 from relet.work.flows.again import start_again
+from relet.work.flows.branches import LoopWaiter
 from relet.work.flows.child_jobs import run_jobs, start_job
 from relet.work.flows.concurrent_call import Phase
 from relet.work.flows.events import EventWaits, rerun_if_unread
 from relet.work.flows.prepare import name_of
+from relet.work.flows.reaction import Branch
 from relet.work.flows.recorder import Recorder
+from relet.work.flows.result_order import NOT_A_BRANCH
 from relet.work.flows.results import read_result
 from relet.work.flows.steps import run_step
 from relet.work.flows.tries import StepTry
@@ -176,6 +180,15 @@ class FlowMethods(Recorder):
                     "the whole flow, so a service may ignore the second request. For a key of its own, a step reads "
                     "relet.current().idempotency_key."
                 )
+
+    async def cancel(self, branch: Branch) -> bool:
+        # This method has no record or result of its own, so it is not a `@flow_method`. It only waits for the branch.
+        self.waiter.check_caller()
+        if not asyncio.isfuture(branch):
+            self.halt_with_error(UsageError(NOT_A_BRANCH))
+        cast("LoopWaiter", self.waiter).cancel_branch(branch)
+        await asyncio.wait([branch])
+        return branch.cancelled() or isinstance(branch.exception(), JobCancelled)
 
     def share_events(self, call: Call[Any], name: str | None, key: str) -> None:
         try:

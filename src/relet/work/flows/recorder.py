@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed
+from relet.formats.ids import id_text
 from relet.formats.textsafe import describe
 from relet.job.job import NewBatch, NewJob
 from relet.job.outcome import Cancel, Ended, Outcome
@@ -202,6 +203,14 @@ class Recorder:
         stored = self.apply_answer(record, answer)
         await self.halt_if_stopped()
         return stored
+
+    async def cancel_children(self, rows: Sequence[StepRow]) -> None:
+        """Cancel the child jobs of these steps, at the request of the flow's code."""
+        reason = f"flow {id_text(self.run.claim.job_id)} no longer needs this job"
+        try:
+            await self.waiter.blocking(lambda: self.journal.cancel_children(rows, reason))
+        except OUTAGES as error:
+            self.halt(outage_outcome(error))
 
     async def mark_fatal(self, rows: Sequence[StepRow]) -> None:
         """Mark these steps as the cause of the flow's failure, so that retrying the flow runs them again.

@@ -28,6 +28,11 @@ from relet.work.flows.recorder import Recorder
 T = TypeVar("T")
 CallOutcome = asyncio.Future[tuple[Any, BaseException | None]]
 
+NOT_A_BRANCH = (
+    "flow.cancel takes an asyncio task that awaits a flow method directly, such as asyncio.ensure_future(flow.run(…)). "
+    "Nothing was cancelled. For the calls of a gather, create a task for each call, or use flow.run_all."
+)
+
 
 class ResultOrder:
     """Makes the concurrent steps of an async flow return their results in the same order each time the flow resumes.
@@ -57,6 +62,8 @@ class ResultOrder:
         self._tie_breakers = count()
         self._cancelled: set[Branch] = set()
         self._abandoned: list[StepRow] = []
+        self._to_cancel: list[Branch] = []
+        """The asyncio tasks that the flow has passed to `flow.cancel`, and whose child jobs are not cancelled yet."""
         self._is_replaying = False
         """True if the flow is re-executing code that an earlier run has already executed."""
 
@@ -92,6 +99,11 @@ class ResultOrder:
         if error is not None:
             raise error
         return value
+
+    def cancel_branch(self, branch: Branch) -> None:
+        self._to_cancel.append(branch)
+        self.reaction.is_active = True
+        self._wake()
 
     def _cancel(self, call: ConcurrentCall) -> None:
         if self._flow.waiter.unwinding or call.task.done():
@@ -224,6 +236,11 @@ class ResultOrder:
         if not self._flow.may_continue():
             self._resume_all()
             return False
+        if self._to_cancel:
+            return await self._cancel_next_branch()
+        return await self._start_or_deliver()
+
+    async def _start_or_deliver(self) -> bool:
         first = self._next_to_return()
         # When a flow resumes, give it all its saved results before starting any step.
         # For example, if saved step A won a race against step B, the flow must cancel B before B can start again.
@@ -294,6 +311,27 @@ class ResultOrder:
             await self._flow.save_separately([journal.record(row, None, WriteMode.NUMBER) for row in numbered])
         for call in calls:
             self._queue_result(call)
+
+    async def _cancel_next_branch(self) -> bool:
+        """Carry out one `flow.cancel`. Return False if that has to wait until its call has finished a write.
+
+        The request needs no record. A child's outcome reaches the flow like any other, and a replay that still finds the
+        child unfinished cancels it again.
+        """
+        branch = self._to_cancel[0]
+        call = self.callers.get(branch)
+        if call is not None and call.is_writing:
+            return False
+        del self._to_cancel[0]
+        if call is None:
+            if not branch.done():
+                raise UsageError(NOT_A_BRANCH)
+        elif children := [row for key in call.keys if (row := self._journal.rows[key]).child_id is not None]:
+            await self._flow.cancel_children([row for row in children if row.state is StepState.OPEN])
+        else:
+            self.reaction.is_recorded = self.reaction.is_active = True
+            branch.cancel()
+        return True
 
     async def _withdraw_abandoned(self) -> None:
         """Clean up the steps that the flow's code has cancelled, such as a `flow.sleep` or `flow.wait_for`.

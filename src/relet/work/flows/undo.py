@@ -43,9 +43,6 @@ T = TypeVar("T")
 MAX_POLL_DELAY_US = 60 * SECOND
 """The longest delay between two checks of whether the descendants of a flow have ended."""
 
-CANCEL_BATCH_SIZE = 500
-"""The number of child jobs that are cancelled in one transaction."""
-
 
 async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
     """Make a new flow wait while an earlier flow with the same unique key is being undone.
@@ -140,7 +137,8 @@ class Undo:
             rows = [row for row in store.insights.steps(own_flow.undoes) if row.round == own_flow.round]
             self._generations = store.insights.step_generations(own_flow.undoes, own_flow.round)
         # Cancel the child jobs of failed steps too, because an operator may have retried those jobs.
-        self._cancel([row for row in rows if not row.has_succeeded], f"flow {id_text(own_flow.undoes)} was given up")
+        unsuccessful = [row for row in rows if not row.has_succeeded]
+        self._flow.journal.cancel_children(unsuccessful, f"flow {id_text(own_flow.undoes)} was given up")
         self._undo_dead_child_flows(rows)
         is_first_run = not (self._flow.journal.rows or self._flow.run.claim.flags & Flag.RESUMES)
         if is_first_run:
@@ -182,32 +180,6 @@ class Undo:
                         store.undo_dead(job_id, self._flow.run.claim.task)
                     except UniqueConflict as conflict:
                         self._flow.run.warn(str(conflict))
-
-    def _cancel(self, rows: Sequence[StepRow], reason: str) -> None:
-        """Cancel the child jobs of these steps.
-
-        A job that has already started and was declared with `undo=` is left to finish, because a half-finished job
-        could not be undone.
-        """
-        jobs = [row.child_id for row in rows if row.child_id and not (row.undo and self._has_begun(row.child_id))]
-        for at in range(0, len(jobs), CANCEL_BATCH_SIZE):
-            with self._app._shared_store.use() as store:
-                store.cancel_many(
-                    jobs[at : at + CANCEL_BATCH_SIZE],
-                    reason,
-                    self._flow.run.claim.task,
-                    self._app.settings.cancel_grace_us,
-                )
-
-    def _has_begun(self, job_id: bytes) -> bool:
-        """Return True if this child job has already started, and so should be left to finish when its flow is undone.
-
-        A child that is itself a flow always gives False. It is safe to cancel at any time, because it undoes its own
-        steps.
-        """
-        with self._app._shared_store.use() as store:
-            job = store.insights.job(job_id)
-            return job is not None and job.starts > 0 and store.insights.flow(job_id) is None
 
     async def _undo(self, row: StepRow) -> None:
         result = await self._result(row)
