@@ -1,4 +1,4 @@
-"""Flows are skipped and retried from a step while workers of the previous release share the store."""
+"""Flows are skipped, retried from a step and given a version while workers of earlier releases share the store."""
 
 from pathlib import Path
 
@@ -55,3 +55,19 @@ def test_operator_actions_on_a_flow_are_safe_while_an_old_worker_is_running(
         until(lambda: job.state == "scheduled")
         assert deployment.start(old, "emit", "-c", "from shop import app; app.emit('checked', 'good')").wait(60) == 0
         assert job.result(60) != old_key
+
+
+@pytest.mark.smoke
+def test_earlier_release_leaves_a_versioned_flow_alone(deployment: MixedDeployment, tmp_path: Path):
+    new = Path(__file__).parents[2] / "src"
+    (tmp_path / "shop.py").write_text(FLOWS.replace("retry=1", "version=2"))
+    assert deployment.start(new, "migrate", "-m", "relet", "migrate").wait(60) == 0
+    with App(deployment.url) as app:
+        job = app.enqueue_by_name("export", {})
+        assert deployment.start(new, "new", "-m", "relet", "worker", "-A", "shop", "--burst").wait(60) == 0
+        (tmp_path / "shop.py").write_text(FLOWS)
+        deployment.worker(sources_of("c275b2a6"), "old")
+        app.flows.skip(job.id, "sleep")
+        until(lambda: job.state == "ready")
+        app.enqueue_by_name("ping", {}).result(60)
+        assert (job.state, [step.name for step in app.flows.show(job.id).steps]) == ("ready", ["sleep"])
