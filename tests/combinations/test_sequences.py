@@ -15,6 +15,7 @@ from tests.support.tiers import SCALE
 DECLARED_BY_TASKS = {"retry", "limits", "max_crashes"}
 LEFT_OUT = {
     "searchable": "It changes only how a job is found.",
+    "version": "It matters only when the code changes. tests/work/flows/test_versions.py deploys it.",
     "executor": "The harness runs every job in the calling thread.",
     "memory": "It needs a child process.",
     "cpu": "It needs a child process.",
