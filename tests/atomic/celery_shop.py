@@ -53,6 +53,15 @@ def retrying(self):
             raise OSError
 
 
+@app.task(shared=False, name="conflicting", atomic=db, isolation="serializable")
+def conflicting(orders):
+    order = orders.pop()
+    if not (marker := Path("conflicted")).exists():
+        marker.touch()
+        db.session.execute(text("do $$ begin raise serialization_failure; end $$"))
+    return order, db.session.scalar(text("show transaction_isolation"))
+
+
 @app.task(shared=False, name="ignoring", atomic=db)
 def ignoring():
     write("ignored")

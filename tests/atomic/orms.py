@@ -90,6 +90,13 @@ class Shop:
 
         return declare
 
+    def commit(self):
+        """Commit as a plain task would. In Django, each statement has done so."""
+
+    def savepoint(self):
+        """Return a block that an error rolls back, as in a task's own retry loop."""
+        return transaction.atomic()
+
     def write(self, kind):
         self.execute(f"insert into entry values ('{kind}')")
 
@@ -150,6 +157,7 @@ class DjangoShop(Shop):
     def execute(self, statement):
         with connection.cursor() as cursor:
             cursor.execute(statement)
+            return cursor.fetchall() if cursor.description else None
 
     def _transaction(self):
         return transaction.atomic()
@@ -173,10 +181,23 @@ class SqlalchemyShop(Shop):
         return None
 
     def execute(self, statement):
-        self.wait((self.request_session or self.scoped or self.db.session).execute(text(statement)))
+        result = self.wait((self.request_session or self.scoped or self.db.session).execute(text(statement)))
+        return result.all() if result.returns_rows else None
 
     def wait(self, result):
         return result
+
+    def commit(self):
+        self.wait((self.scoped or self.db.session).commit())
+
+    @contextmanager
+    def savepoint(self):
+        try:
+            yield
+            self.commit()
+        except Exception:
+            self.wait((self.scoped or self.db.session).rollback())
+            raise
 
     @contextmanager
     def _transaction(self):

@@ -1,4 +1,4 @@
-"""A task that is right without `atomic=` leaves the same rows and jobs with it.
+"""A task's commits, rollbacks and savepoints leave the same rows and jobs with `atomic=` as without it.
 
 Each random program runs once in each way on a real worker. With Django, the results must be equal. With SQLAlchemy, they
 may differ only as the guide on transactions says:
@@ -7,7 +7,7 @@ may differ only as the guide on transactions says:
 2. `close()` and a normal exit from `with session:` discard nothing.
 3. A rollback also removes the jobs that were enqueued since the last commit, or in its savepoint.
 
-The guide's other differences concern the time of hooks, or make the job fail. Other tests cover those.
+Locks, hooks and the state of a connection do differ, because the task is one transaction. Other tests cover those.
 """
 
 from contextlib import contextmanager

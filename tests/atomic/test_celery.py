@@ -41,6 +41,7 @@ def test_only_the_run_that_succeeds_commits_and_a_repeat_continues_its_chain(tas
     with tasks.folder.running(*WORKERS[worker]):
         assert chain(tasks.link.s(0, "first"), tasks.link.s("second")).delay().get(WAIT_SECONDS) == 2
         tasks.retrying.delay().get(WAIT_SECONDS)
+        assert tasks.conflicting.delay([1, 2]).get(WAIT_SECONDS) == [2, "serializable"]
         tasks.ignoring.delay()
         with pytest.raises(Exception, match="cannot call replace"):
             tasks.replacing.delay().get(WAIT_SECONDS)

@@ -130,7 +130,7 @@ from .models import Order, Payment
 from .tasks import pay, ship
 
 @task
-@policy(atomic=True, retry=2)
+@policy(atomic=True, isolation="serializable", retry=2)
 def refund(order_id, fails):
     Payment.objects.create(order_id=order_id)
     assert not fails

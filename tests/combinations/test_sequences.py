@@ -21,6 +21,7 @@ LEFT_OUT = {
     "cpu": "It needs a child process.",
     "breaker": "Breakers are applied by the consumer of a real worker, which the harness does not have.",
     "atomic": "It needs the application's database, and does not change how a job moves. See tests/atomic.",
+    "isolation": "It applies only to atomic tasks.",
 }
 
 

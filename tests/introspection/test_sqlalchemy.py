@@ -3,7 +3,7 @@
 import pytest
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import MetaData, NullPool, Table, create_engine, event
+from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine, event
 from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Session
 
@@ -16,6 +16,7 @@ from relet.introspection.sqlalchemy import (
     expire_pool,
     flask_engine,
     pool_limit,
+    replace_execution_options,
     with_own_pool,
     wrap_dialect_method,
 )
@@ -122,3 +123,15 @@ def test_pool_connects_and_pings_through_the_dialect(tmp_path):
     engine.dispose()
 
     assert calls == ["connect", "do_ping"]
+
+
+def test_execution_options_of_a_connection_are_replaced():
+    engine = create_engine("sqlite://", execution_options={"logging_token": "shop"})
+    with engine.connect() as connection:
+        usual = connection.get_execution_options()
+        connection.execution_options(schema_translate_map={None: "missing"})
+        replace_execution_options(connection, usual)
+
+        Table("entry", MetaData(), Column("id", Integer)).create(connection)
+        assert connection.get_execution_options() == {"logging_token": "shop"}
+    engine.dispose()

@@ -47,6 +47,11 @@ def drop_listeners(connection: Connection) -> None:
     vars(connection).pop("dispatch", None)
 
 
+def replace_execution_options(connection: Connection, options: object) -> None:
+    """Return a connection to an earlier result of its `get_execution_options`. The public method only adds options."""
+    vars(connection)["_execution_options"] = options
+
+
 def expire_pool(connection: Connection) -> None:
     """Make this connection's pool replace each of its present connections at its next checkout."""
     pooled: Any = connection.connection

@@ -53,8 +53,8 @@ _DATABASE_IS_BUSY = 5
 
 An OperationalError with any other code is caused by the SQL statement, and not by an unavailable database.
 """
-_POSTGRESQL_READ_ONLY = "25006"
-_MYSQL_READ_ONLY = (1290, 1792, 1836)
+_READ_ONLY = ("25006", 1290, 1792, 1836)
+_CONFLICTS = ("40001", "40P01", 1213)
 
 
 def error_matches(error: BaseException, include: ErrorTypes, exclude: ErrorTypes, *, one_is_enough: bool) -> bool:
@@ -186,19 +186,22 @@ def is_outage(error: BaseException) -> bool:
 
 def is_read_only(error: BaseException) -> bool:
     """Return whether the error or a cause says that a database takes no writes, as a former primary does."""
-    return any(
-        sqlstate_of(each) == _POSTGRESQL_READ_ONLY or mysql_code_of(each) in _MYSQL_READ_ONLY for each in causes(error)
-    )
+    return database_code(error) in _READ_ONLY
 
 
-def sqlstate_of(error: BaseException) -> str:
-    """Return the code of an error of psycopg, psycopg2 or asyncpg, or else an empty string."""
-    return str(getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or "")
+def is_conflict(error: BaseException) -> bool:
+    """Return whether the error or a cause is a database's serialization failure or deadlock."""
+    return database_code(error) in _CONFLICTS
 
 
-def mysql_code_of(error: BaseException) -> object:
-    """Return the first argument of an OperationalError, where MySQL's drivers put the server's code."""
-    return error.args[0] if type(error).__name__ == "OperationalError" and error.args else None
+def database_code(error: BaseException) -> str | int | None:
+    """Return MySQL's error number, or else PostgreSQL's SQLSTATE, from the error or the first cause that has one."""
+    for each in causes(error):
+        if type(each).__name__ == "OperationalError" and each.args and isinstance(each.args[0], int):
+            return each.args[0]
+        if code := getattr(each, "sqlstate", None) or getattr(each, "pgcode", None):
+            return str(code)
+    return None
 
 
 def retry_after_us(error: BaseException, now: int) -> int:
@@ -225,7 +228,7 @@ def _cause_chain(error: BaseException) -> Iterator[BaseException]:
 def _indicates_outage(error: BaseException) -> bool:
     if isinstance(error, OSError) and error.errno in _ERRNOS:
         return True
-    if _status_code(error) in _TEMPORARY_STATUSES or sqlstate_of(error) == _POSTGRESQL_READ_ONLY:
+    if _status_code(error) in _TEMPORARY_STATUSES or is_read_only(error):
         return True
     return any(
         _OUTAGE_CLASS_NAME.search(kind.__name__) or _is_database_unavailable(kind, error)

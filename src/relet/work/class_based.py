@@ -26,7 +26,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
-from relet.app.tasks.atomic import is_atomic_attribute
+from relet.app.tasks.atomic_options import is_atomic_attribute
 from relet.app.tasks.declare import import_path
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import CallOptions, TaskOptions
@@ -278,6 +278,7 @@ def _options_of(app: App, worker_class: type) -> TaskOptions:
     """Return the task options that a class sets as attributes, such as `unique`. Raises DefinitionError."""
     attributes = {name: getattr(worker_class, name, None) for name in TaskOptions.__annotations__}
     options = {name: value for name, value in attributes.items() if value is not None and not _is_code(value)}
+    options.pop("isolation", None)  # Only an atomic task has that option.
     if is_atomic_attribute(worker_class.__name__, options.pop("atomic", None), app._databases):
         raise DefinitionError(
             f"{worker_class.__name__}: a worker class cannot be atomic. Declare a function with "

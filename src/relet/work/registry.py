@@ -140,7 +140,7 @@ def _body(task: AnyTask, fn: Callable[..., Any], *, lent: bool) -> Callable[...,
 
         return FlowDriver(task, alone=lent).fn
     if task._spec.atomic is not None:
-        fn = in_atomic_transaction(task.app, task._spec.atomic, fn, is_job=True)
+        fn = in_atomic_transaction(task.app, task._spec, fn, is_job=True)
     return fn if task.is_async else with_awaited_result(fn)
 
 

@@ -6,8 +6,9 @@ finds the receipt, and returns that result without calling the task.
 
 from __future__ import annotations
 
+import copy
 import functools
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from threading import Thread
 from typing import Any, NamedTuple, Protocol, cast
@@ -15,26 +16,33 @@ from typing import Any, NamedTuple, Protocol, cast
 from relet.app.binding import Binding, BoundTransaction, bind_transaction
 from relet.app.tasks.awaitables import await_result
 from relet.app.tasks.options import TaskSpec
-from relet.errors import DefinitionError, StoreError, UsageError, Verdict
+from relet.context import Context
+from relet.errors import StoreError, UsageError, Verdict
 from relet.formats.envelope import require_decrypted
 from relet.formats.textsafe import clip, describe
-from relet.job.error_matching import is_read_only
+from relet.job.error_matching import database_code, is_read_only
 from relet.job.job import Claim
 from relet.job.outcome import Reject, Snooze
 from relet.logs import get_logger
-from relet.runtime.clock import FAR_PAST, SECOND, Clock
+from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, jitter
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction
+from relet.store.db.call_timer import REPLY_TIMEOUT_US
+from relet.store.external_tx import session_settings
 from relet.store.external_tx.application import (
     ATOMIC,
+    PERMISSION_DENIED,
+    UNDEFINED_TABLE,
     ApplicationDatabase,
     AtomicTransaction,
+    TransactionConflict,
     atomic_transaction,
     decrypted,
     is_sqlite_locked,
     storable_json,
 )
+from relet.store.external_tx.background import BackgroundConnector
 from relet.store.external_tx.receipts import (
     TABLE,
     Receipt,
@@ -49,11 +57,22 @@ from relet.store.shared import SharedStore
 
 _LOG = get_logger("relet.atomic")
 
-NO_DATABASE_ADVICE = (
-    'In Django, add "relet.contrib.django" and "relet.contrib.django.atomic" to INSTALLED_APPS. With SQLAlchemy, '
-    "create a relet.contrib.sqlalchemy.Database, and pass it as atomic=."
-)
 REPORT_OUTAGE_EVERY_US = 5 * SECOND
+MAX_RERUNS = 20
+FIRST_RERUN_PAUSE_US = 20 * MS
+MAX_RERUN_PAUSE_US = 2 * SECOND
+"""The pauses between reruns are random, up to a limit that doubles from the first value to this one."""
+
+_UNLOCKED_EARLY = (
+    "atomic task %s releases a database lock before its transaction commits, which happens only after the task has "
+    "returned. The next holder of the lock can read outdated rows. Use a lock that lasts for the transaction, such as "
+    'pg_advisory_xact_lock, take the lock in an around_run hook, or give the task isolation="serializable".'
+)
+_LISTENER_RUNS_FIRST = (
+    "atomic task %s begins its transaction before it is called, so your listener of the engine's begin or checkout event "
+    "runs only once, and first. If it applies a tenant that the task chooses, choose the tenant in an around_run hook, or "
+    "listen to the session's after_begin event instead."
+)
 
 
 class DatabaseOutage(Snooze):
@@ -62,6 +81,10 @@ class DatabaseOutage(Snooze):
     def __init__(self, what: str, error: Exception) -> None:
         super().__init__(1, f"{what}: {describe(error)}")
         self.error = error
+
+
+class _SettingsLearned(Exception):
+    """The receipt could not be taken, but may be with the database's `usual_settings`."""
 
 
 class AtomicApp(Protocol):
@@ -113,95 +136,67 @@ class AtomicRun(Protocol):
         """Raise an error if the run must stop. Otherwise, keep it from being interrupted any more."""
         ...
 
+    def begin_rerun(self) -> None:
+        """Raise an error if the run must stop. Otherwise, undo `begin_commit`."""
+        ...
+
     def confirm_commit(self, result: str) -> None:
         """Record that the task's writes are committed with this result."""
         ...
 
 
-# ── declaring ─────────────────────────────────────────────────────────────────────────────────────────────────────
-def checked_database(
-    task: str, given: object, databases: Sequence[ApplicationDatabase], *, is_async: bool
-) -> ApplicationDatabase:
-    """Return the database that the option `atomic` names. Raises DefinitionError."""
-    if given is True and len(databases) != 1:
-        problem = (
-            "several databases. Pass one of them as atomic=." if databases else f"no database. {NO_DATABASE_ADVICE}"
-        )
-        raise DefinitionError(f"task {task!r}: atomic=True cannot be used, because the app has {problem}")
-    database = databases[0] if given is True else given
-    if not isinstance(database, ApplicationDatabase) or database not in databases:
-        raise DefinitionError(f"task {task!r}: atomic= takes True, or a Database that was created for the task's app.")
-    if is_async and not database.is_async:
-        raise DefinitionError(
-            f"task {task!r}: an async task cannot be atomic on a blocking database, such as Django's. Write the task "
-            "with `def`. With SQLAlchemy, you can also create the Database from an async_sessionmaker."
-        )
-    if database.is_async and not is_async:
-        raise DefinitionError(
-            f"task {task!r}: its Database is async, so the task must be `async def`. For a plain function, create "
-            "another Database from a blocking sessionmaker."
-        )
-    return database
-
-
-def check_atomic_task(task: str, spec: TaskSpec) -> None:
-    """Raise DefinitionError if the task is atomic, but of a kind that has no single call for a receipt."""
-    reasons = {
-        "a flow cannot be atomic, because it runs many times. Make its steps atomic instead": spec.flow,
-        "a chunk task cannot be atomic, because the jobs of a chunk change between runs. Use @app.task": spec.chunk,
-        "a remote task cannot be atomic, because it does not run in Python": spec.executor == "remote",
-        "a continuous routine cannot be atomic, because all its calls belong to one job. Let it enqueue an atomic "
-        "task": spec.idle_us is not None,
-    }
-    if spec.atomic is not None and (reason := next((text for text, applies in reasons.items() if applies), None)):
-        raise DefinitionError(f"task {task!r}: {reason}.")
-
-
-def is_atomic_attribute(task: str, value: object, databases: Sequence[ApplicationDatabase]) -> bool:
-    """Return whether a class's attribute `atomic` is the option. Older classes may use that name for other purposes."""
-    if value is True and not databases:
-        _LOG.warning(
-            "task %s is not atomic despite its attribute, because the app has no database. %s", task, NO_DATABASE_ADVICE
-        )
-        return False
-    return value is True or isinstance(value, ApplicationDatabase)
-
-
-# ── calling ───────────────────────────────────────────────────────────────────────────────────────────────────────
-def in_atomic_transaction(
-    app: object, database: ApplicationDatabase | None, fn: Callable[..., Any], *, is_job: bool
-) -> Callable[..., Any]:
-    """Wrap a task's function in a transaction, unless `database` is None.
+def in_atomic_transaction(app: object, spec: TaskSpec, fn: Callable[..., Any], *, is_job: bool) -> Callable[..., Any]:
+    """Wrap a task's function in a transaction, if the task is atomic.
 
     With `is_job`, each call takes the receipt of the current run. A direct call has none, as the run is its caller's.
     """
-    if database is None:
+    if (database := spec.atomic) is None:
         return fn
+    called = with_copied_arguments(fn) if is_job and spec.is_serializable else fn
 
     def around(call: Callable[[], Any]) -> Any:
         run = cast("AtomicRun", RUNNING.get()) if is_job else None
-        return call_atomically(cast("AtomicApp", app), database, run, call)
+        return call_atomically(cast("AtomicApp", app), database, run, call, is_serializable=spec.is_serializable)
 
     @functools.wraps(fn)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        return around(lambda: fn(*args, **kwargs))
+        return around(lambda: called(*args, **kwargs))
 
     @functools.wraps(fn)
     async def async_wrapper(*args: Any, **kwargs: Any) -> Any:
-        return await database.call_async(around, lambda: await_result(fn(*args, **kwargs)))
+        return await database.call_async(around, lambda: await_result(called(*args, **kwargs)))
 
     return async_wrapper if database.is_async else wrapper
 
 
+def with_copied_arguments(fn: Callable[..., Any]) -> Callable[..., Any]:
+    """Give each call its own arguments, so that a rerun does not see what an earlier call has done to them."""
+
+    def copied(value: object) -> object:
+        with suppress(Exception):  # An object that cannot be copied, such as a connection, is no data of the job.
+            return value if isinstance(value, Context) else copy.deepcopy(value)
+        return value
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return fn(*map(copied, args), **{name: copied(value) for name, value in kwargs.items()})
+
+    return call
+
+
 def call_atomically(
-    app: AtomicApp, database: ApplicationDatabase, run: AtomicRun | None, call: Callable[[], Any]
+    app: AtomicApp,
+    database: ApplicationDatabase,
+    run: AtomicRun | None,
+    call: Callable[[], Any],
+    *,
+    is_serializable: bool,
 ) -> Any:
-    """Call a task in a transaction, and return its result. Without a `run`, this takes no receipt."""
+    """Call a task in a transaction, and return its result. Without a `run`, this takes no receipt and never reruns."""
     if run is None:
-        return _call_directly(app, database, call)
+        return _call_directly(app, database, call, is_serializable)
     try:
         with _postponed_if_outage_lasts(database):
-            return _call_once(app, database, run, call)
+            return _with_reruns(database, run, lambda: _call_once(app, database, run, call, is_serializable))
     except ReceiptHeld as held:
         _report_blocked(app, run, held.blocker, held.pid)
         raise
@@ -214,13 +209,37 @@ def call_atomically(
         raise
 
 
-def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any]) -> Any:
+def _with_reruns(database: ApplicationDatabase, run: AtomicRun, call_once: Callable[[], Any]) -> Any:
+    """Call again after a conflict. If the conflicts do not end, the database's error fails the attempt."""
+    reruns = 0
+    while True:
+        try:
+            return call_once()
+        except _SettingsLearned:
+            continue
+        except TransactionConflict as conflict:
+            error = cast("BaseException", conflict.__cause__)
+        if reruns == MAX_RERUNS:
+            error.add_note(
+                f"This serializable task has conflicted with other transactions {reruns + 1} times in a row."
+            )
+            raise error
+        run.begin_rerun()
+        _LOG.debug("atomic task %s runs again after a conflict: %s", run.claim.task, describe(error))
+        database.pause(jitter().randrange(min(FIRST_RERUN_PAUSE_US << reruns, MAX_RERUN_PAUSE_US)))
+        reruns += 1
+
+
+def _call_once(
+    app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any], is_serializable: bool
+) -> Any:
     key, job_id, flow_round = run.receipt_key
     receipt = Receipt(key, database.name, job_id.hex(), flow_round, app.clock.now())
     keys = app.settings.keys
     with _postponed_by_outage(database):
-        transaction = database.begin_run()
-    with _watched(run, transaction, receipt):
+        transaction = database.begin_run(is_serializable=is_serializable)
+    transaction.is_rerun_on_conflict = is_serializable
+    with _watched(run, transaction, receipt), _ended_by_conflict(transaction):
         # Only a test may surround the task with a transaction, because it never commits anyway.
         if in_transaction() or (transaction.is_nested and not app._is_overridden):
             raise Reject(
@@ -228,13 +247,14 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
                 "Remove the transaction from the hook, the flow or the base class that surrounds the task. In Django, "
                 "leave AUTOCOMMIT on."
             )
-        advice = f"Relet could not write to its table {TABLE}. {database.migration_advice}"
-        with _postponed_by_outage(database, advice), _first_write(transaction):
-            saved = take_receipt(transaction.sql, receipt, run.mark)
+        saved = _take_receipt(transaction, receipt, run.mark)
         if saved is not None:
             return _repeat(run, decrypted(saved, keys))
+        _warn_of_hazards(transaction, run.claim.task)
         with _entered(app, transaction):
             value = call()
+            if transaction.conflict is not None:  # The task has caught it with a bare `except`.
+                raise TransactionConflict from transaction.conflict
             if isinstance(value, Verdict):
                 raise value
             transaction.flush()
@@ -245,6 +265,60 @@ def _call_once(app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, ca
             with _postponed_by_outage(database):
                 transaction.commit(lambda: run.confirm_commit(result))
     return value
+
+
+def _take_receipt(transaction: AtomicTransaction, receipt: Receipt, mark: RunMark) -> str | None:
+    """Call `take_receipt`, even if a hook, a listener or an earlier job has changed the role or the search path."""
+    database, sql = transaction.database, transaction.sql
+    settings = database.usual_settings
+    try:
+        with (
+            _postponed_by_outage(database),
+            _first_write(transaction),
+            sql.switched(settings) if settings else nullcontext(),
+        ):
+            return take_receipt(sql, receipt, mark)
+    except database.statement_error as error:
+        if (
+            settings is None
+            and database_code(error) in (UNDEFINED_TABLE, PERMISSION_DENIED)
+            and _learn_settings(database)
+        ):
+            raise _SettingsLearned from error
+        error.add_note(database.advice_on(TABLE, error))
+        raise
+
+
+def _learn_settings(database: ApplicationDatabase) -> bool:
+    connector = BackgroundConnector(database, REPLY_TIMEOUT_US)
+    with suppress(Exception), closing(connector), connector.connect() as sql:
+        database.usual_settings = session_settings.SessionSettings(*sql.rows(session_settings.READ)[0])
+    return database.usual_settings is not None
+
+
+def _warn_of_hazards(transaction: AtomicTransaction, task: str) -> None:
+    """Warn once for each task of code that expects the task to begin or end the transaction itself."""
+
+    def warn_once(message: str) -> None:
+        if (message, task) not in (warned := transaction.database.warnings):
+            warned.add((message, task))
+            _LOG.warning(message, task)
+
+    if transaction.has_listener_run:
+        warn_once(_LISTENER_RUNS_FIRST)
+    # SQLite runs one atomic task at a time.
+    if not transaction.is_rerun_on_conflict and transaction.sql.vendor != "sqlite":
+        transaction.on_unlock = functools.partial(warn_once, _UNLOCKED_EARLY)
+
+
+@contextmanager
+def _ended_by_conflict(transaction: AtomicTransaction) -> Generator[None]:
+    """Raise TransactionConflict in place of an error that is a conflict, or that follows one."""
+    try:
+        yield
+    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001  it is raised again
+        cause = error.error if isinstance(error, DatabaseOutage) else error
+        raise transaction.conflict_from(cause) or error  # noqa: B904  either has its cause already
 
 
 @contextmanager
@@ -317,17 +391,18 @@ def _repeat(run: AtomicRun, result: str) -> Any:
     return run.decode_result(result)
 
 
-def _call_directly(app: AtomicApp, database: ApplicationDatabase, call: Callable[[], Any]) -> Any:
+def _call_directly(
+    app: AtomicApp, database: ApplicationDatabase, call: Callable[[], Any], is_serializable: bool
+) -> Any:
     if (outer := atomic_transaction()) is not None and outer.database is not database:
         raise UsageError(
             "An atomic task has called a task that is atomic on another Database, whose writes would commit "
             "separately. Enqueue that task instead."
         )
     binding = app._binding.get()
-    with (
-        closing(database.begin_direct_call(binding.tx if binding and binding.is_active else None)) as transaction,
-        _entered(app, transaction),
-    ):
+    bound = binding.tx if binding and binding.is_active else None
+    transaction = database.begin_direct_call(bound, is_serializable=is_serializable)
+    with closing(transaction), _entered(app, transaction):
         value = call()
         if not isinstance(value, Verdict):
             transaction.flush()
@@ -351,7 +426,7 @@ def _entered(app: AtomicApp, transaction: AtomicTransaction) -> Generator[None]:
 
 
 @contextmanager
-def _postponed_by_outage(database: ApplicationDatabase, advice: str = "") -> Generator[None]:
+def _postponed_by_outage(database: ApplicationDatabase) -> Generator[None]:
     """Use no attempt if one of Relet's own statements finds the database unreachable, read-only or busy."""
     try:
         yield
@@ -359,8 +434,6 @@ def _postponed_by_outage(database: ApplicationDatabase, advice: str = "") -> Gen
         if database.is_outage(error):
             state = "read-only" if is_read_only(error) else "unreachable or busy"
             raise DatabaseOutage(f"the application's database is {state}", error) from error
-        if advice and isinstance(error, database.statement_error):
-            error.add_note(advice)
         raise
 
 

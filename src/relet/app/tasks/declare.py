@@ -10,7 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast,
 
 from msgspec.structs import replace
 
-from relet.app.tasks.atomic import check_atomic_task, checked_database
+from relet.app.tasks.atomic_options import check_atomic_task, checked_database, is_serializable
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.chunk_task import ChunkDecorator, ChunkTask, Item, Results, for_one_item, parse_chunk_options
 from relet.app.tasks.enqueue_hooks import set_tracing
@@ -317,6 +317,8 @@ class TaskMixin(Producer):
             task_class = ChunkTask[Any, Any, Any]
         if atomic := given.get("atomic"):
             spec = replace(spec, atomic=checked_database(full_name, atomic, self._databases, is_async=is_async(fn)))
+        if is_serializable(full_name, given.get("isolation"), is_atomic=bool(atomic)):
+            spec = replace(spec, is_serializable=True)
         task = task_class(self, fn, full_name, spec, codec, takes_context)
         limits = self._collect_limit_rules(task)
         undo_tasks = declare_flow(task, context)

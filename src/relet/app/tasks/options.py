@@ -121,6 +121,7 @@ class TaskSpec(msgspec.Struct, frozen=True):
     external_timeout_us: int | None = None
     """A time limit that Relet leaves to that library. Within it, a job does not count as hung."""
     atomic: ApplicationDatabase | None = None
+    is_serializable: bool = False
 
 
 class TaskOptions(TypedDict, total=False):
@@ -221,6 +222,8 @@ class TaskOptions(TypedDict, total=False):
 
     Pass True, or a `Database` if the app has several. Only a successful run commits.
     """
+    isolation: Literal["serializable"]
+    """Make an atomic task's transaction serializable. After a conflict, it runs again without using an attempt."""
 
 
 class CallOptions(TypedDict, total=False):

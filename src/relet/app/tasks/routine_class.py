@@ -14,10 +14,10 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, ClassVar, Concatenate, ParamSpec, Protocol, TypeGuard, TypeVar, cast, overload
+from typing import Any, ClassVar, Concatenate, Literal, ParamSpec, Protocol, TypeGuard, TypeVar, cast, overload
 from weakref import WeakKeyDictionary
 
-from relet.app.tasks.atomic import is_atomic_attribute
+from relet.app.tasks.atomic_options import is_atomic_attribute, is_isolation_attribute
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import Executor
 from relet.app.tasks.routine_options import RoutineOptions
@@ -82,6 +82,7 @@ class Routine:
     max_crashes: ClassVar[int]
     breaker: ClassVar[Breaker]
     atomic: ClassVar[bool | ApplicationDatabase]
+    isolation: ClassVar[Literal["serializable"]]
 
     def run(self, ctx: Context) -> Any:  # noqa: ARG002  subclasses use it
         """Do the periodic task's work. The return value is the job's result, and an exception is a failed attempt."""
@@ -125,8 +126,8 @@ def routine_options_of(cls: type[Routine], databases: Sequence[ApplicationDataba
 
     Raises DefinitionError for an attribute that looks like a misspelled option.
     """
-    # Classes that are older than the options `max_attempts` and `atomic` may use those names for their own purposes.
-    known = [name for name in RoutineOptions.__annotations__ if name not in ("max_attempts", "atomic")]
+    # Classes that are older than these three options may use their names for their own purposes.
+    known = [name for name in RoutineOptions.__annotations__ if name not in ("max_attempts", "atomic", "isolation")]
     for base in cls.__mro__[: cls.__mro__.index(Routine)]:
         for attribute in vars(base):
             meant = nearest(attribute, known)
@@ -137,6 +138,8 @@ def routine_options_of(cls: type[Routine], databases: Sequence[ApplicationDataba
                 )
     if is_atomic_attribute(routine_name_of(cls), getattr(cls, "atomic", None), databases):
         known.append("atomic")
+        if is_isolation_attribute(getattr(cls, "isolation", None)):
+            known.append("isolation")
     return cast("RoutineOptions", {name: getattr(cls, name) for name in known if hasattr(cls, name)})
 
 

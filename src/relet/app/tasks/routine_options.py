@@ -6,11 +6,11 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypedDict, cast
+from typing import Any, Literal, TypedDict, cast
 
 from msgspec.structs import replace
 
-from relet.app.tasks.atomic import check_atomic_task
+from relet.app.tasks.atomic_options import check_atomic_task
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import Executor, TaskOptions
 from relet.app.tasks.task import Task
@@ -161,6 +161,7 @@ class RoutineOptions(WhenOptions, total=False):
     max_crashes: int
     breaker: Breaker
     atomic: bool | ApplicationDatabase
+    isolation: Literal["serializable"]
 
 
 def task_options(given: RoutineOptions) -> TaskOptions:

@@ -233,7 +233,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
     @property
     def _direct_fn(self) -> Callable[..., Any]:
         """The function for a call without a job. That of an atomic task opens or joins a transaction."""
-        return in_atomic_transaction(self.app, self._spec.atomic, self.fn, is_job=False)
+        return in_atomic_transaction(self.app, self._spec, self.fn, is_job=False)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function directly, without creating a job.

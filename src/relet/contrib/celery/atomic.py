@@ -13,7 +13,8 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from relet.app.tasks.atomic import ReceiptKey, call_atomically, checked_database, is_atomic_attribute
+from relet.app.tasks.atomic import ReceiptKey, call_atomically, with_copied_arguments
+from relet.app.tasks.atomic_options import checked_database, is_atomic_attribute, is_isolation_attribute
 from relet.app.tasks.awaitables import is_async
 from relet.contrib.celery.atomic_next_steps import NextSteps, give_links_stable_ids
 from relet.contrib.celery.bridge import Bridge
@@ -63,7 +64,7 @@ def make_atomic(task: Any) -> None:
 
     @functools.wraps(function)
     def run(*args: Any, **kwargs: Any) -> Any:
-        return _call(task, functools.partial(function, *args, **kwargs))
+        return _call(task, function, args, kwargs)
 
     task.run = run
 
@@ -77,10 +78,10 @@ def check_atomic(bridge: Bridge, task: Any) -> None:
         task.replace = _refuse_replace
 
 
-def _call(task: Any, function: Callable[[], Any]) -> Any:
+def _call(task: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     app = task.app.relet
     if not (app._databases and is_atomic_attribute(task.name, task.atomic, app._databases)):
-        return function()
+        return function(*args, **kwargs)
     database = checked_database(task.name, task.atomic, app._databases, is_async=False)
     call = CURRENT_RUN.get(None)
     is_own_job = (
@@ -88,9 +89,12 @@ def _call(task: Any, function: Callable[[], Any]) -> Any:
     )
     run = _Run(task, call) if call is not None and is_own_job else None
 
+    is_serializable = is_isolation_attribute(getattr(task, "isolation", None))
+    called = with_copied_arguments(function) if is_serializable and is_own_job else function
+
     def until_commit() -> Any:
         try:
-            value = function()
+            value = called(*args, **kwargs)
         except exceptions.Ignore as ignore:
             return ignore
         if run is not None and run.call.has_retried:  # `retry(throw=False)` must roll back too.
@@ -98,7 +102,7 @@ def _call(task: Any, function: Callable[[], Any]) -> Any:
         return value
 
     try:
-        value = call_atomically(app, database, run, until_commit)
+        value = call_atomically(app, database, run, until_commit, is_serializable=is_serializable)
     except Snooze as snooze:
         raise Postponed(snooze.reason, requeue=True) from snooze
     except exceptions.Retry as retry:
@@ -150,6 +154,9 @@ class _Run:
     def begin_commit(self) -> None:
         if self.call.must_stop:
             raise Snooze(0, "the run was asked to stop before its commit")  # Any other error would count as a failure.
+
+    def begin_rerun(self) -> None:
+        self.begin_commit()
 
     def confirm_commit(self, result: str) -> None:
         """Do nothing. The job must not succeed before Celery has stored the result and continued the canvas."""

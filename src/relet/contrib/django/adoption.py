@@ -5,6 +5,7 @@ Each run gets the `TaskContext`, the signals and the `TaskResult` that Django's 
 
 from __future__ import annotations
 
+import functools
 import inspect
 import sys
 from collections.abc import Callable, Mapping
@@ -13,7 +14,8 @@ from typing import Any, TypeVar, Unpack, overload
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from relet.app.tasks.atomic import call_atomically, checked_database
+from relet.app.tasks.atomic import call_atomically, with_copied_arguments
+from relet.app.tasks.atomic_options import checked_database, is_serializable
 from relet.app.tasks.options import TaskOptions, check_option_names
 from relet.context import current
 from relet.contrib.django import results
@@ -92,7 +94,8 @@ def adopt(task: Any, sender: type, defaults: Mapping[str, Any]) -> None:
     atomic = options.pop("atomic", False)
     is_async = inspect.iscoroutinefunction(task.func)
     database = checked_database(name, atomic, app._databases, is_async=is_async) if atomic else None
-    function: Any = wrap_task(task, sender, database)
+    serializable = is_serializable(name, options.pop("isolation", None), is_atomic=bool(atomic))
+    function: Any = wrap_task(task, sender, database, is_serializable=serializable)
     function.__signature__ = _signature(task)
     function.__name__ = task.name
     function.__qualname__ = task.func.__qualname__
@@ -119,7 +122,9 @@ def _signature(task: Any) -> inspect.Signature:
     return inspect.Signature(parameters[1:] if task.takes_context else parameters)
 
 
-def wrap_task(task: Any, sender: type, database: ApplicationDatabase | None = None) -> Callable[..., Any]:
+def wrap_task(
+    task: Any, sender: type, database: ApplicationDatabase | None = None, *, is_serializable: bool = False
+) -> Callable[..., Any]:
     """Return the wrapper that a worker calls to run a job of this Django task.
 
     `sender` is passed as the sender of the `task_started` and `task_finished` signals. With a `database`, the task is
@@ -129,7 +134,8 @@ def wrap_task(task: Any, sender: type, database: ApplicationDatabase | None = No
     def run(*args: Any, **kwargs: Any) -> Any:
         attempt = Attempt(task, sender, Arguments(args, kwargs))
         try:
-            return attempt.returned(attempt.call() if database is None else attempt.call_atomically(database))
+            value = attempt.call() if database is None else attempt.call_atomically(database, is_serializable)
+            return attempt.returned(value)
         except BaseException as error:
             attempt.raised(error)
             raise
@@ -178,22 +184,25 @@ class Attempt:
         except StoreError as error:
             raise Snooze(1, describe(error)) from error
 
-    def call(self) -> Any:
+    def call(self, *, copies_arguments: bool = False) -> Any:
         """Call the task's function."""
         task = self._result.task
         context: list[Any] = [base.TaskContext(task_result=self._result)] if task.takes_context else []
-        return task.func(*context, *self._arguments.args, **self._arguments.kwargs)
+        function = functools.partial(task.func, *context)
+        return (with_copied_arguments(function) if copies_arguments else function)(
+            *self._arguments.args, **self._arguments.kwargs
+        )
 
-    def call_atomically(self, database: ApplicationDatabase) -> Any:
+    def call_atomically(self, database: ApplicationDatabase, is_serializable: bool) -> Any:
         """Call the task's function in a transaction, with a receipt unless it is called without a job of its own."""
 
         def call() -> Any:
-            value = self.call()
+            value = self.call(copies_arguments=is_serializable)
             return value if isinstance(value, Verdict) else results.as_json(value)
 
         run: Any = RUNNING.get()
         has_own_job = hasattr(run, "claim") and run.claim.task == self._result.task.module_path
-        return call_atomically(app, database, run if has_own_job else None, call)
+        return call_atomically(app, database, run if has_own_job else None, call, is_serializable=is_serializable)
 
     def returned(self, value: Any) -> Any:
         """Handle the task's return value: send Django's `task_finished` signal and return the result to store.

@@ -24,16 +24,19 @@ from relet.contrib.sqlalchemy.engines import (
     find_bind,
     in_greenlet,
     is_autocommit,
+    make_serializable,
     sql_on,
 )
 from relet.contrib.sqlalchemy.failover import follow_failovers, limited_begin
 from relet.contrib.sqlalchemy.other_sessions import watch_engine
+from relet.contrib.sqlalchemy.run_events import has_listener_run, watch_runs
 from relet.contrib.sqlalchemy.scoped import install_registry
 from relet.contrib.sqlalchemy.task_session import task_session
 from relet.contrib.sqlalchemy.transaction import CallersTransaction, TaskTransaction
 from relet.errors import DefinitionError, UsageError
 from relet.introspection.sqlalchemy import binds_of, drop_listeners, pool_limit, with_own_pool
 from relet.job.error_matching import is_read_only
+from relet.runtime.clock import SECOND
 from relet.store.external_tx.application import (
     ApplicationDatabase,
     AtomicTransaction,
@@ -117,11 +120,11 @@ class Database(ApplicationDatabase, Generic[S]):
             )
         return transaction.session
 
-    def begin_run(self) -> AtomicTransaction:
+    def begin_run(self, *, is_serializable: bool = False) -> AtomicTransaction:
         with limited_begin():
-            return self._begin(None)
+            return self._begin(None, is_serializable)
 
-    def _begin(self, bound: object | None) -> AtomicTransaction:
+    def _begin(self, bound: object | None, is_serializable: bool) -> AtomicTransaction:
         bind = self._checked_bind()
         with ExitStack() as cleanup:
             outer = None if bound is None else blocking(bound)
@@ -132,23 +135,29 @@ class Database(ApplicationDatabase, Generic[S]):
             else:
                 connection = bind if isinstance(bind, Connection) else cleanup.enter_context(bind.connect())
             is_nested = connection.in_transaction()
+            if is_serializable and not is_nested:
+                make_serializable(connection)
             outermost = None if is_nested else cleanup.enter_context(closing(connection.begin()))
             begin_on_sqlite(connection)
             transaction = outermost or cleanup.enter_context(closing(connection.begin_nested()))
-            session = cleanup.enter_context(task_session(self._sessions, connection, is_async=self.is_async))
-            return TaskTransaction(self, transaction, session, self._registry, cleanup.pop_all())
+            opening = task_session(self._sessions, connection, is_async=self.is_async, is_serializable=is_serializable)
+            begun = TaskTransaction(
+                self, transaction, cleanup.enter_context(opening), self._registry, cleanup.pop_all()
+            )
+            begun.has_listener_run = not is_nested and has_listener_run(connection)
+            return begun
 
-    def begin_direct_call(self, bound: object | None) -> AtomicTransaction:
+    def begin_direct_call(self, bound: object | None, *, is_serializable: bool = False) -> AtomicTransaction:
         registry = self._registry
         if registry is None:
-            return self._begin(bound)
+            return self._begin(bound, is_serializable)
         if (outer := atomic_transaction()) is not None:
             return CallersTransaction(self, outer.sql, outer.session)
         if bound is None and registry.current_scope() is not None and registry.has():
             session = registry()
             if blocking(session).in_transaction() and (sql := self.sql_in(session)) is not None:
                 return CallersTransaction(self, sql, session)
-        return self._begin(bound)
+        return self._begin(bound, is_serializable)
 
     def sql_in(self, tx: object) -> Sql | None:
         connection = self._connection_of(blocking(tx)) if kind_of(tx).startswith("sqlalchemy") else None
@@ -204,6 +213,9 @@ class Database(ApplicationDatabase, Generic[S]):
         bind = find_bind(self._sessions)
         return None if bind is None else pool_limit(bind.engine)
 
+    def pause(self, us: int) -> None:
+        await_in_greenlet(asyncio.sleep(us / SECOND)) if self.is_async else super().pause(us)
+
     async def call_async(self, around: Callable[[Callable[[], Any]], T], call: Callable[[], Awaitable[Any]]) -> T:
         return await in_greenlet(around, lambda: await_in_greenlet(call()))
 
@@ -223,6 +235,7 @@ class Database(ApplicationDatabase, Generic[S]):
                 'sessionmaker(engine.execution_options(isolation_level="READ COMMITTED")).'
             )
         watch_engine(bind.engine)
+        watch_runs(bind.engine)
         follow_failovers(bind.engine)
         return bind
 

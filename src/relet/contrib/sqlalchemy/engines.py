@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import Context
 from typing import Any, TypeVar
 
@@ -66,6 +66,24 @@ def sql_on(connection: Connection) -> Sql:
         return (list(result) if result.returns_rows else []), result.rowcount
 
     return Sql(checked_vendor(connection.dialect.name), execute)
+
+
+def has_driver_transaction(connection: Connection) -> bool:
+    """Return whether a statement has begun a transaction on the PostgreSQL server. SQLAlchemy's `begin` sends none."""
+    driver: Any = connection.connection.driver_connection
+    if hasattr(driver, "is_in_transaction"):
+        return driver.is_in_transaction()
+    return bool(getattr(getattr(driver, "info", None), "transaction_status", 0))
+
+
+def make_serializable(connection: Connection) -> None:
+    """Raise the isolation level of the next transaction. The pool resets it when the connection returns."""
+    if has_driver_transaction(connection):
+        # A listener of `checkout` has begun it. The driver would refuse, or roll the listener's settings back.
+        with closing(connection.connection.cursor()) as cursor:
+            cursor.execute("set transaction isolation level serializable")
+    elif connection.dialect.name != "sqlite":
+        connection.execution_options(isolation_level="SERIALIZABLE")
 
 
 def begin_on_sqlite(connection: Connection) -> None:

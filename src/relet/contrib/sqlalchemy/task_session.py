@@ -5,19 +5,21 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from functools import lru_cache, partial
+from functools import lru_cache, partial, partialmethod
 from typing import Any
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, event
+from sqlalchemy.orm import SessionTransaction
 
 from relet.contrib.sqlalchemy.engines import in_greenlet
-from relet.introspection.sqlalchemy import as_if_flushing
+from relet.errors import UsageError
+from relet.introspection.sqlalchemy import as_if_flushing, replace_execution_options
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun, is_flask_session
 
 
 @contextmanager
-def task_session(sessions: Any, connection: Connection, *, is_async: bool) -> Generator[Any]:
+def task_session(sessions: Any, connection: Connection, *, is_async: bool, is_serializable: bool) -> Generator[Any]:
     """Open a session whose transactions are savepoints on this connection. An async one needs SQLAlchemy's greenlet."""
     session = sessions(
         bind=_async_proxy(connection) if is_async else connection, join_transaction_mode="create_savepoint"
@@ -28,6 +30,14 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool) -> Ge
     usual_classes = inner.__class__, session.__class__
     inner.__class__ = _blocking_subclass(inner.__class__)
     inner.relet_connection = connection
+    inner.relet_options = options = connection.get_execution_options()
+    inner.relet_isolation = "SERIALIZABLE" if is_serializable else options.get("isolation_level")
+
+    def end_options(_session: object, ended: SessionTransaction) -> None:
+        if ended.parent is None:  # A plain session would continue on another connection.
+            replace_execution_options(connection, options)
+
+    event.listen(inner, "after_transaction_end", end_options)
     if is_async:
         session.__class__ = _async_subclass(session.__class__)
     try:
@@ -51,8 +61,10 @@ def _blocking_subclass(base: Any) -> type:
                 self.commit()
             return base.begin(self, nested)
 
+        connection = partialmethod(_connection_with_options, base.connection)
+
         def close(self: Any) -> None:
-            self.relet_close(sys.exception())
+            _close(self, sys.exception())
 
         def relet_close(self: Any, _error: BaseException | None) -> None:
             """Keep what is pending, unless a failed flush has undone it. `TaskScopes` replaces this method."""
@@ -71,7 +83,7 @@ def _blocking_subclass(base: Any) -> type:
 def _async_subclass(base: Any) -> type:
     class AsyncTaskSession(base):
         async def close(self: Any) -> None:
-            await in_greenlet(self.sync_session.relet_close, sys.exception())  # The greenlet cannot see the exception.
+            await in_greenlet(_close, self.sync_session, sys.exception())  # The greenlet cannot see the exception.
 
         async def __aexit__(self: Any, kind: object, error: BaseException | None, traceback: object) -> Any:
             if is_failure(error):
@@ -79,6 +91,33 @@ def _async_subclass(base: Any) -> type:
             return await base.__aexit__(self, kind, error, traceback)
 
     return AsyncTaskSession
+
+
+def _connection_with_options(
+    session: Any,
+    usual: Callable[..., Connection],
+    bind_arguments: Any = None,
+    execution_options: Any = None,
+    **more: Any,
+) -> Connection:
+    """Apply the options even if an enqueue has used the connection, where SQLAlchemy would ignore them."""
+    if not execution_options or session.get_bind(**bind_arguments or {}) is not session.relet_connection:
+        return usual(session, bind_arguments, execution_options, **more)
+    options = dict(execution_options)
+    if options.pop("isolation_level", session.relet_isolation) != session.relet_isolation:
+        raise UsageError(
+            "An atomic task cannot change its isolation level, because its transaction has already begun. For the level "
+            'SERIALIZABLE, give the task the option isolation="serializable".'
+        )
+    return usual(session, bind_arguments, **more).execution_options(**options)
+
+
+def _close(session: Any, error: BaseException | None) -> None:
+    """Close the session. Its rows are kept, but options such as a schema map end, as in a plain session."""
+    session.relet_close(error)
+    if session.relet_connection.get_execution_options() != session.relet_options:
+        session.flush()
+        replace_execution_options(session.relet_connection, session.relet_options)
 
 
 def _choose_bind(session: Any, choose: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -9,13 +9,16 @@ import json
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeVar
 
 from relet.errors import DefinitionError, StoreUnavailable, UsageError
+from relet.job.error_matching import database_code, is_conflict
+from relet.runtime.clock import pause
 from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
+from relet.store.external_tx.session_settings import SessionSettings, switched
 from relet.store.open import is_cluster
 from relet.store.port.outbox import OutboxEntry
 
@@ -24,7 +27,10 @@ T = TypeVar("T")
 VENDORS = ("postgresql", "mysql", "sqlite")
 """The supported databases. MariaDB counts as "mysql"."""
 NAME_CHARS = 50
+UNDEFINED_TABLE = "42P01"
+PERMISSION_DENIED = "42501"
 
+_UNLOCK = re.compile(r"\b(?:pg_advisory_unlock\w*|release_lock|release_all_locks)\s*\(", re.IGNORECASE)
 _HAS_RELET_TABLES = """
 select 1 from pg_catalog.pg_tables
 where schemaname = :schema and tablename = 'origin' and has_schema_privilege(schemaname, 'usage')
@@ -44,12 +50,26 @@ class Sql(NamedTuple):
     def run(self, statement: str, /, **params: object) -> int:
         return self.execute(statement, params)[1]
 
+    def switched(self, settings: SessionSettings | None = None) -> AbstractContextManager[None]:
+        """Run a block with this role and search path, or else with those with which the receipt was taken."""
+        if self.vendor != "postgresql":
+            return nullcontext()
+        return switched(lambda statement, params: self.execute(statement, params)[0], settings)
+
     def in_groups(self, rows: Sequence[T]) -> list[Sequence[T]]:
         """Split rows into the groups that one statement may delete.
 
         In MySQL, deleting several rows may scan the table, and then waits for every uncommitted insert.
         """
         return [[row] for row in rows] if self.vendor == "mysql" or not rows else [rows]
+
+
+class TransactionConflict(BaseException):
+    """Ends a call of a serializable task, which then starts again. Its cause is the database's error.
+
+    It is no `Exception`, so that the task's own retry loop does not catch it. That loop could roll back only to a savepoint,
+    which keeps the outdated snapshot.
+    """
 
 
 class AtomicTransaction(ABC):
@@ -66,10 +86,38 @@ class AtomicTransaction(ABC):
     is_committed = False
     is_over = False
     """Whether the call has ended. An asyncio task that it has started may still see this object."""
+    is_rerun_on_conflict = False
+    conflict: BaseException | None = None
+    """The serialization failure or deadlock that has doomed a transaction which is rerun."""
+    has_listener_run = False
+    """Whether a listener of the application may have prepared this transaction before the task was called."""
+    on_unlock: Callable[[], None] | None = None
+    """Called if the task releases a lock of the database's session."""
 
     def __init__(self, database: ApplicationDatabase, sql: Sql) -> None:
         self.database = database
         self.sql = sql
+        caller = atomic_transaction()
+        self._caller = caller if caller is not None and caller.database is database else None
+
+    @property
+    def outermost(self) -> AtomicTransaction:
+        """The transaction of the first atomic task in a chain of direct calls."""
+        return self if self._caller is None else self._caller.outermost
+
+    def note_statement(self, statement: object) -> None:
+        """Look at a statement that the task sends on any connection."""
+        if self.on_unlock is not None and isinstance(statement, str) and _UNLOCK.search(statement):
+            self.on_unlock()
+
+    def conflict_from(self, error: BaseException) -> TransactionConflict | None:
+        """Return what to raise in place of an error, if that or an earlier one calls for a rerun."""
+        if self.is_rerun_on_conflict and not self.is_committed and (self.conflict or is_conflict(error)):
+            self.conflict = self.conflict or error
+            conflict = TransactionConflict()
+            conflict.__cause__ = self.conflict
+            return conflict
+        return None
 
     def driver_connection(self) -> Any:
         """Return the driver's connection under the ORM's, or None if this transaction has none of its own."""
@@ -112,14 +160,18 @@ class ApplicationDatabase(ABC):
         """Return whether a recent `peek` at the outbox is still unanswered."""
         self.outage_reported_at: dict[str, int] = {}
         """When this process last told the store that a task's jobs wait for this database, by the task's name."""
+        self.warnings: set[tuple[str, str]] = set()
+        """The messages that this process has logged, each with its task."""
+        self.usual_settings: SessionSettings | None = None
+        """The settings of a new connection, once a run has begun with others that hide the table of receipts."""
         self._holds_store: dict[str, bool] = {}
 
     @abstractmethod
-    def begin_run(self) -> AtomicTransaction:
+    def begin_run(self, *, is_serializable: bool = False) -> AtomicTransaction:
         """Begin the transaction of a job or a step. On PostgreSQL, a server that is gone delays this only briefly."""
 
     @abstractmethod
-    def begin_direct_call(self, bound: object | None) -> AtomicTransaction:
+    def begin_direct_call(self, bound: object | None, *, is_serializable: bool = False) -> AtomicTransaction:
         """Begin a transaction, or a savepoint in the caller's. `bound` is the transaction of `app.bind`, if any."""
 
     @abstractmethod
@@ -151,6 +203,18 @@ class ApplicationDatabase(ABC):
     def pool_size(self) -> int | None:
         """Return how many connections the tasks can have at once, or None if that is not limited."""
         return None
+
+    def advice_on(self, table: str, error: BaseException) -> str:
+        """Return a note for the error of a write to one of Relet's tables."""
+        if database_code(error) == PERMISSION_DENIED:
+            remedy = f"Run: grant select, insert, update, delete on {table} to the role of this connection."
+        else:
+            remedy = self.migration_advice
+        return f"Relet could not write to its table {table}. {remedy}"
+
+    def pause(self, us: int) -> None:
+        """Wait inside `call_async`, or in a blocking task's thread."""
+        pause(us)
 
     async def call_async(self, around: Callable[[Callable[[], Any]], T], call: Callable[[], Awaitable[Any]]) -> T:  # noqa: ARG002  for subclasses
         """Run the blocking function `around` on the event loop. It receives a blocking form of `call`."""

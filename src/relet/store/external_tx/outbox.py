@@ -6,10 +6,10 @@ No statement here takes a lock beyond its own row, so a relay never holds up the
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from threading import RLock
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -17,12 +17,16 @@ from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.store.external_tx import receipts
-from relet.store.external_tx.application import ApplicationDatabase, Sql, listed, storable_json
+from relet.store.external_tx.application import ApplicationDatabase, Sql, atomic_transaction, listed, storable_json
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
-from relet.store.external_tx.transactions import Transactions, kind_of
+from relet.store.external_tx.connection import ExternalConnection
+from relet.store.external_tx.session_settings import switched
+from relet.store.external_tx.transactions import MakeScript, Transactions, kind_of
 from relet.store.port.flows import NewEvent
 from relet.store.port.outbox import OutboxEntry
 from relet.store.port.values import Enqueued
+
+T = TypeVar("T")
 
 TABLE = "jobs_outbox"
 TOKEN_CHARS = 32
@@ -133,6 +137,11 @@ class OutboxTransactions(Transactions):
     async def aemit(self, tx: Any, event: NewEvent) -> int:
         return 0 if await self._aput(tx, OutboxEntry(event=event)) else await super().aemit(tx, event)
 
+    def _write(self, external: ExternalConnection, kind: str, script: MakeScript[T]) -> T:
+        may_be_switched = atomic_transaction() is not None and external.engine == "postgres"
+        with switched(external.execute) if may_be_switched else nullcontext():
+            return super()._write(external, kind, script)
+
     def _put(self, tx: Any, entry: OutboxEntry) -> bool:
         """Write an entry to the outbox and return True, or return False if `tx` does not use the outbox."""
         if kind_of(tx) in ("sqlalchemy async", "sqlalchemy scoped"):
@@ -153,7 +162,8 @@ class OutboxTransactions(Transactions):
         for database in self._databases:
             if (sql := database.sql_in(tx)) is not None and not database.holds_store(sql, self.location):
                 if not database.defer_if_no_outbox(tx, entry):
-                    self._insert_row(sql, database, entry)
+                    with nullcontext() if atomic_transaction() is None else sql.switched():
+                        self._insert_row(sql, database, entry)
                 return True
         return False
 
@@ -177,5 +187,5 @@ class OutboxTransactions(Transactions):
             )
         except database.statement_error as error:
             if not database.is_outage(error):
-                error.add_note(f"Relet could not write to its table {TABLE}. {database.migration_advice}")
+                error.add_note(database.advice_on(TABLE, error))
             raise

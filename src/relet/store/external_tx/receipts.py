@@ -17,6 +17,7 @@ from typing import NamedTuple
 from relet.errors import UsageError
 from relet.job.outcome import Reject, Snooze
 from relet.store.external_tx.application import Sql, listed
+from relet.store.external_tx.session_settings import SAVE
 from relet.store.port.run_locks import Blocker, RunMark
 
 TABLE = "jobs_receipt"
@@ -31,6 +32,12 @@ _INSERT = {
         "where case when pg_try_advisory_xact_lock(hashtextextended(:lock, 0)) then {marking} end on conflict do nothing"
     ),
 }
+_SIGN = f"update {TABLE} set result = :result where id = :id and result is null"
+_SIGN_UNREAD = f"""
+insert into {TABLE} as receipt (id, name, job_id, flow_round, made_at) values (:id, :name, :job_id, :flow_round, :made_at)
+on conflict (id) do update set result = :result where receipt.result is null returning result is not null
+"""
+"""An update reads an index page or the whole table, through which unrelated serializable transactions would conflict."""
 _HOLDER = """
 with held as (
     select pid, cast(classid as bigint) << 32 | cast(objid as bigint) as key from pg_catalog.pg_locks
@@ -123,8 +130,12 @@ def _end_holder(sql: Sql, receipt: Receipt, first: int, last: int) -> None:
 
 def sign_receipt(sql: Sql, receipt: Receipt, result: str) -> None:
     """Save the result in the receipt. Raises RuntimeError if the transaction no longer has that receipt."""
-    statement = f"update {TABLE} set result = :result where id = :id and result is null"
-    if sql.run(statement, id=receipt.id, result=result) != 1:
+    if sql.vendor == "postgresql":
+        with sql.switched():
+            is_signed = any(row[0] for row in sql.rows(_SIGN_UNREAD, **receipt._asdict(), result=result))
+    else:
+        is_signed = sql.run(_SIGN, id=receipt.id, result=result) == 1
+    if not is_signed:
         raise RuntimeError(
             "The transaction of this atomic task was rolled back while the task ran, for example by a deadlock whose "
             "error the task has caught. Nothing was committed."
@@ -203,4 +214,4 @@ def _marking(mark: RunMark | None) -> str:
         return "true"
     settings = (f"set_config('{name}', '{value}', true)" for name, value in mark.keepalives().items())
     locks = (f"pg_try_advisory_xact_lock_shared(cast(:{name} as bigint))" for name in ("mark", "own"))
-    return f"concat({', '.join((*locks, *settings))}) <> ''"
+    return f"concat({', '.join((*locks, *settings, *SAVE))}) <> ''"

@@ -40,6 +40,7 @@ STEP_OPTIONS = (
     "searchable",
     "version",
     "atomic",
+    "is_serializable",
 )
 """The options that a task may have if a flow runs it with `flow.step`.
 
@@ -125,7 +126,7 @@ class StepFactory:
         job_options = call.task._call_options.job_options
         if (registered := self._registered.get(task.name)) is None:
             hooks = [hook for hook in task._hooks.runs if task.name in hook.tasks]
-            fn = in_atomic_transaction(self.app, task._spec.atomic, task.fn, is_job=True)
+            fn = in_atomic_transaction(self.app, task._spec, task.fn, is_job=True)
             if not task.is_async:
                 fn = with_awaited_result(fn)
             elif hooks:

@@ -372,6 +372,11 @@ class Run(RunContextBackend):
         self.context.lease.check()
         self.is_concluding = True
 
+    def begin_rerun(self) -> None:
+        self.context.raise_if_cancelled()
+        self.context.lease.check()
+        self.is_concluding = False
+
     def confirm_commit(self, result: str) -> None:
         self.atomic_outcome = Outcome(_SUCCESS, result, is_committed=True)
 

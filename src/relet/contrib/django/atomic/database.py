@@ -26,7 +26,7 @@ from relet.store.external_tx.application import (
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.outbox import TABLE
-from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S
+from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S, limited_wait
 from relet.store.external_tx.transactions import kind_of
 from relet.store.port.outbox import OutboxEntry
 from relet.work.cleanup.django_connections import discard_connection, limit_health_checks
@@ -68,14 +68,14 @@ class Database(ApplicationDatabase):
         tx.on_commit(lambda: app._write_event(entry.event) if entry.event else app._commit(entry.jobs, entry.batches))
         return True
 
-    def begin_run(self) -> AtomicTransaction:
+    def begin_run(self, *, is_serializable: bool = False) -> AtomicTransaction:
         connection: Any = connections[self.alias]
         limit_health_checks(connection)
         with _connect_timeout(connection):
-            return _Transaction(self, connection)
+            return _Transaction(self, connection, is_serializable)
 
-    def begin_direct_call(self, bound: object | None) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
-        return _Transaction(self, connections[self.alias])
+    def begin_direct_call(self, bound: object | None, *, is_serializable: bool = False) -> AtomicTransaction:  # noqa: ARG002  Django finds the caller's transaction
+        return _Transaction(self, connections[self.alias], is_serializable)
 
     def implicit_transaction(self) -> object | None:
         connection: Any = connections[self.alias]
@@ -114,7 +114,7 @@ class Database(ApplicationDatabase):
 class _Transaction(AtomicTransaction):
     """An `atomic()` block."""
 
-    def __init__(self, database: Database, connection: Any) -> None:
+    def __init__(self, database: Database, connection: Any, is_serializable: bool) -> None:
         super().__init__(database, _sql_on(connection))
         self.connection = connection
         self.is_nested = _is_in_transaction(connection)
@@ -124,6 +124,27 @@ class _Transaction(AtomicTransaction):
         self._confirm: Callable[[], None] = lambda: None
         if not self.is_nested:
             connection.on_commit(self._on_committed)  # This comes before the task's own hooks.
+        self._watched: list[Any] = list(connections.all())
+        for each in self._watched:
+            # Django's `execute_wrapper` removes the last one, which must stay that of a surrounding block.
+            each.execute_wrappers.insert(0, self._watch)
+        if is_serializable and not self.is_nested and connection.vendor != "sqlite":
+            try:
+                with _driver_cursor(connection) as cursor, limited_wait(connection.connection):
+                    cursor.execute("set transaction isolation level serializable")
+            except BaseException:
+                self.close()
+                raise
+
+    def _watch(self, execute: Callable[..., Any], statement: object, params: object, many: bool, context: Any) -> Any:
+        if not self.is_committed:
+            self.note_statement(statement)
+        try:
+            return execute(statement, params, many, context)
+        except Error as error:
+            if context["connection"] is self.connection and (conflict := self.conflict_from(error)):
+                raise conflict  # noqa: B904  it has its cause already
+            raise
 
     def driver_connection(self) -> Any:
         return self.connection.connection
@@ -148,6 +169,8 @@ class _Transaction(AtomicTransaction):
         self._confirm()
 
     def close(self) -> None:
+        while self._watched:
+            self._watched.pop().execute_wrappers.remove(self._watch)
         if self._is_open:
             self._is_open = False
             if getattr(self.connection.connection, "closed", False):
