@@ -103,10 +103,10 @@ def test_flask_request_is_warned_only_if_it_succeeds(app, tmp_path, caplog, step
     check_warning(caplog, remedy)
 
 
-def test_warning_needs_no_outbox(shared_url, caplog):
+def test_session_of_no_database_gets_the_plainer_warning(shared_url, caplog):
     engine = create_engine(with_driver(shared_url), poolclass=NullPool)
     with App(shared_url) as app, Session(engine) as session, app.bind(session):
         session.commit()
         app.task(name="ship")(lambda: None).enqueue()
 
-    check_warning(caplog, AFTER_COMMIT)
+    check_warning(caplog, WITHOUT_COMMIT)

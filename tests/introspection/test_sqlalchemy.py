@@ -8,6 +8,7 @@ from sqlalchemy.exc import InvalidRequestError
 from sqlalchemy.orm import Session
 
 from relet.introspection.sqlalchemy import (
+    add_listener,
     as_if_flushing,
     autobegin,
     binds_of,
@@ -15,6 +16,7 @@ from relet.introspection.sqlalchemy import (
     engine_isolation_level,
     expire_pool,
     flask_engine,
+    has_listener,
     pool_limit,
     replace_execution_options,
     with_own_pool,
@@ -135,3 +137,23 @@ def test_execution_options_of_a_connection_are_replaced():
         Table("entry", MetaData(), Column("id", Integer)).create(connection)
         assert connection.get_execution_options() == {"logging_token": "shop"}
     engine.dispose()
+
+
+@pytest.mark.parametrize("has_options", [False, True])
+def test_listener_can_be_added_while_a_query_is_calling_the_others(has_options):
+    engine = create_engine("sqlite://", poolclass=NullPool)
+    engine = engine.execution_options(logging_token="x") if has_options else engine
+    calls = []
+
+    def added(*_):
+        calls.append("added")
+
+    event.listen(engine, "after_cursor_execute", lambda *_: add_listener(engine, "after_cursor_execute", added))
+    event.listen(engine, "after_cursor_execute", lambda *_: calls.append("other"))
+    with engine.connect() as connection:
+        assert not has_listener(connection, "after_cursor_execute", added)
+        for _ in range(2):
+            connection.exec_driver_sql("select 1")
+        assert has_listener(connection, "after_cursor_execute", added)
+
+    assert calls == ["other", "other", "added"]

@@ -173,10 +173,6 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         UsageError. FastAPI runs such a dependency in another thread, so your request handler would not see the
         transaction.
         """
-        if kind_of(tx).startswith("sqlalchemy"):
-            from relet.store.external_tx.sqlalchemy_discarded_jobs import watch_sessions
-
-            watch_sessions()
         return bind_transaction(self._binding, BoundTransaction(tx))
 
     def transaction(self) -> AppTransaction:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from relet.runtime.forksafe import ProcessLock
+
 if TYPE_CHECKING:
-    from sqlalchemy import Connection, Engine
+    from sqlalchemy import Connection, Engine, Pool
     from sqlalchemy.orm import Session
+
+_LISTENERS_LOCK = ProcessLock()
 
 
 def binds_of(session: Session) -> list[Any]:
@@ -96,3 +101,40 @@ def expunge_only(session: Session, objects: Iterable[object]) -> None:
     from sqlalchemy.orm.attributes import instance_state
 
     session._expunge_states([instance_state(each) for each in objects])
+
+
+def has_listener(target: Any, name: str, listener: Callable[..., object]) -> bool:
+    """Return whether an engine, connection or session calls this listener, which it may have inherited.
+
+    The answer is always False for the events whose listeners SQLAlchemy wraps, such as `before_attach`.
+    """
+    return listener in getattr(_dispatch_of(target, name), name)
+
+
+def add_listener(target: Engine | Pool | Session, name: str, listener: Callable[..., object], **options: bool) -> None:
+    """Listen to one engine, pool or session that may be in use, unless `has_listener` is true.
+
+    `event.listen` alone changes a deque, which makes a query fail if it is just calling the listeners in that deque.
+    """
+    from sqlalchemy import event
+
+    with _LISTENERS_LOCK.here():
+        if has_listener(target, name, listener):
+            return
+        dispatch = _dispatch_of(target, name)
+        collection = getattr(dispatch, name).for_modify(dispatch)
+        collection = getattr(collection, "local", collection)  # The result of `execution_options` has two collections.
+        collection.listeners = _ChangingListeners(collection.listeners)
+        try:
+            event.listen(target, name, listener, **options)
+        finally:
+            collection.listeners = deque(collection.listeners)
+
+
+class _ChangingListeners(deque[object]):
+    def __iter__(self) -> Iterator[object]:
+        return iter(list(super().__iter__()))
+
+
+def _dispatch_of(target: Any, name: str) -> Any:
+    return target.dialect.dispatch if name == "handle_error" else target.dispatch

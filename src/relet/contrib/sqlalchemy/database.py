@@ -28,7 +28,7 @@ from relet.contrib.sqlalchemy.engines import (
     sql_on,
 )
 from relet.contrib.sqlalchemy.failover import follow_failovers, limited_begin
-from relet.contrib.sqlalchemy.other_sessions import watch_engine
+from relet.contrib.sqlalchemy.other_sessions import watch_engine, watch_flask_sessions
 from relet.contrib.sqlalchemy.run_events import has_listener_run, watch_runs
 from relet.contrib.sqlalchemy.scoped import install_registry
 from relet.contrib.sqlalchemy.task_session import task_session
@@ -104,6 +104,7 @@ class Database(ApplicationDatabase, Generic[S]):
             self._checked_bind()
         self._registry = None if maker is sessions else install_registry(sessions)
         watch_sessions()
+        watch_flask_sessions()
         app._add_database(self)
 
     @property

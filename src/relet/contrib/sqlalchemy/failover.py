@@ -13,11 +13,11 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from sqlalchemy import Dialect, Engine, event
+from sqlalchemy import Dialect, Engine
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from relet.introspection.sqlalchemy import expire_pool, wrap_dialect_method
+from relet.introspection.sqlalchemy import add_listener, expire_pool, wrap_dialect_method
 from relet.job.error_matching import is_read_only
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S, limited_wait
@@ -33,11 +33,11 @@ def follow_failovers(engine: Engine) -> None:
     if dialect.name == "sqlite" or "relet_follows_failovers" in vars(dialect):
         return
     vars(dialect)["relet_follows_failovers"] = True
-    event.listen(dialect, "handle_error", _on_error)
+    add_listener(engine, "handle_error", _on_error)
     if argument := _TIMEOUT_ARGUMENTS.get(dialect.driver):
         wrap_dialect_method(engine, "connect", partial(_connect, argument))
         wrap_dialect_method(engine, "do_ping", partial(_ping, dialect))
-        event.listen(engine.pool, "checkout", _on_checkout, insert=True)
+        add_listener(engine.pool, "checkout", _on_checkout, insert=True)
 
 
 @contextmanager

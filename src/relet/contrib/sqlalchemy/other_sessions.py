@@ -15,10 +15,16 @@ from sqlalchemy.orm import ORMExecuteState, Session
 
 from relet.contrib.sqlalchemy.engines import address_of, bind_for_writes, is_autocommit
 from relet.errors import UsageError
+from relet.introspection.sqlalchemy import add_listener, has_listener
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
-from relet.store.external_tx.sqlalchemy_sessions import flask_session_class
-from relet.store.external_tx.sqlalchemy_writes import connection_has_written, has_uncommitted_rows
+from relet.store.external_tx.sqlalchemy_sessions import is_flask_session
+from relet.store.external_tx.sqlalchemy_writes import (
+    connection_has_written,
+    has_uncommitted_rows,
+    watch_engines_of,
+    watch_writes,
+)
 
 _ADVICE = (
     "Use db.session, or read without a commit. If the application has a scoped session, such as Flask-SQLAlchemy's, pass "
@@ -46,7 +52,6 @@ class OtherSessions:
         self.is_committing = False
         self.failure: UsageError | None = None
         self._flask_sessions: set[Session] = set()
-        _listen_to_flask()
 
     def check(self) -> None:
         """Raise UsageError if the task would succeed without some of its writes."""
@@ -77,10 +82,17 @@ class OtherSessions:
 
 
 def watch_engine(engine: Engine) -> None:
-    """Listen to the engine of a `Database`. This may be repeated."""
-    if not event.contains(engine, "commit", _refuse_commit):
-        event.listen(engine, "commit", _refuse_commit)
-        event.listen(engine, "handle_error", _on_error)
+    """Listen to the engine of a `Database`. This may be repeated, also while the engine is in use."""
+    if not has_listener(engine, "commit", _refuse_commit):
+        watch_writes(engine)
+        add_listener(engine, "handle_error", _on_error)
+        add_listener(engine, "commit", _refuse_commit)
+
+
+def watch_flask_sessions() -> None:
+    """Notice the sessions of Flask-SQLAlchemy, which may be imported later. Call this only during set-up."""
+    if not event.contains(Session, "after_transaction_create", _on_transaction):
+        event.listen(Session, "after_transaction_create", _on_transaction)
 
 
 def _current() -> OtherSessions | None:
@@ -117,12 +129,15 @@ def _on_error(context: ExceptionContext) -> None:
         others.failure = UsageError(_LOCKED_OUT)
 
 
-def _listen_to_flask() -> None:
-    base = flask_session_class()
-    if base is not None and not event.contains(base, "before_attach", _on_flask_use):
-        event.listen(base, "before_attach", _on_flask_use)
-        event.listen(base, "after_transaction_create", _on_flask_use)
-        event.listen(base, "do_orm_execute", _on_flask_statement)
+def _on_transaction(session: Session, transaction: object) -> None:
+    if not is_flask_session(session):
+        return
+    if not has_listener(session, "do_orm_execute", _on_flask_statement):
+        watch_engines_of(session)
+        # A task may start to use the session in the middle of its transaction.
+        add_listener(session, "before_attach", _on_flask_use)
+        add_listener(session, "do_orm_execute", _on_flask_statement)
+    _on_flask_use(session, transaction)
 
 
 def _on_flask_use(session: Session, _subject: object) -> None:

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine
 from sqlalchemy.engine import ExceptionContext
 
 from relet.contrib.sqlalchemy.engines import has_driver_transaction
+from relet.introspection.sqlalchemy import add_listener, has_listener
 from relet.store.external_tx.application import atomic_transaction
 
 
 def watch_runs(engine: Engine) -> None:
     """Listen to the engine of a `Database`. This may be repeated."""
-    if engine.dialect.name != "sqlite" and not event.contains(engine, "before_cursor_execute", _on_statement):
-        event.listen(engine, "before_cursor_execute", _on_statement)
-        event.listen(engine, "handle_error", _on_error, retval=True)
+    if engine.dialect.name != "sqlite" and not has_listener(engine, "before_cursor_execute", _on_statement):
+        add_listener(engine, "handle_error", _on_error, retval=True)
+        add_listener(engine, "before_cursor_execute", _on_statement, retval=True)  # Otherwise it would be wrapped.
 
 
 def has_listener_run(connection: Connection) -> bool:
@@ -34,9 +35,12 @@ def _has_own(listeners: Any) -> bool:
     return any(not getattr(each, "__module__", "").startswith(("relet.", "sqlalchemy.")) for each in listeners)
 
 
-def _on_statement(_connection: Connection, _cursor: object, statement: object, *_details: object) -> None:
+def _on_statement(
+    _connection: Connection, _cursor: object, statement: object, params: object, *_details: object
+) -> tuple[object, object]:
     if (transaction := atomic_transaction()) is not None:
         transaction.outermost.note_statement(statement)
+    return statement, params
 
 
 def _on_error(context: ExceptionContext) -> BaseException | None:

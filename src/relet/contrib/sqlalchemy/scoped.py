@@ -23,7 +23,7 @@ from relet.introspection.sqlalchemy import autobegin, expunge_only
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun
-from relet.store.external_tx.sqlalchemy_writes import has_last_statement_failed, has_uncommitted_rows
+from relet.store.external_tx.sqlalchemy_writes import has_last_statement_failed, has_uncommitted_rows, watch_engines_of
 
 
 def install_registry(scoped: Any) -> TaskRegistry:
@@ -41,7 +41,11 @@ class TaskRegistry:
 
     def __call__(self) -> Any:
         scopes = self._task_scopes()
-        return scopes.session if scopes and scopes.enter() else self.usual()
+        if scopes and scopes.enter():
+            return scopes.session
+        session = self.usual()
+        watch_engines_of(blocking(session))  # A direct call of an atomic task must see its caller's writes.
+        return session
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.usual, name)

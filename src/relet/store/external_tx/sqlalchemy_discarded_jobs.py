@@ -1,7 +1,8 @@
 """Warn if a SQLAlchemy session discards a job or an event, apparently by accident.
 
 "Commit, then enqueue" is a habit from brokers. Through a session, such a job belongs to the next transaction, which may
-never commit. A job that is rolled back together with the rows before it is no accident.
+never commit. A job that is rolled back together with the rows before it is no accident. Telling the two apart
+needs a `Database`. Without one, only closing a session with uncommitted jobs causes a warning.
 """
 
 from __future__ import annotations
@@ -15,9 +16,10 @@ from typing import Any, Protocol
 from sqlalchemy import event
 from sqlalchemy.orm import Session, SessionTransaction
 
+from relet.introspection.sqlalchemy import add_listener, has_listener
 from relet.logs import get_logger
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async, is_autobegun
-from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows, watch_writes
+from relet.store.external_tx.sqlalchemy_writes import are_writes_known, has_uncommitted_rows, watch_transactions
 
 _LOG = get_logger("relet.enqueue")
 _ATTRIBUTE = "relet_jobs"
@@ -87,12 +89,11 @@ def jobs_of(session: Session) -> SessionJobs:
 
 
 def watch_sessions() -> None:
-    """Listen to all sessions. This may be repeated."""
+    """Listen to all sessions. Call this only during set-up, because it can break a query of another thread."""
     if not event.contains(Session, "after_commit", _on_commit):
-        watch_writes()
-        event.listen(Session, "after_commit", _on_commit)
-        event.listen(Session, "after_rollback", _on_rollback)
-        event.listen(Session, "after_transaction_end", _on_end)
+        watch_transactions()
+        for name, listener in _LISTENERS.items():
+            event.listen(Session, name, listener)
 
 
 def note_enqueue(tx: Any, subjects: Iterable[str], block: Block | None) -> None:
@@ -100,12 +101,15 @@ def note_enqueue(tx: Any, subjects: Iterable[str], block: Block | None) -> None:
     session = blocking(tx)
     if not isinstance(session, Session) or (transaction := _innermost_transaction(session)) is None:
         return
-    watch_sessions()
+    if not has_listener(session, "after_transaction_end", _on_end):
+        for name, listener in _LISTENERS.items():
+            add_listener(session, name, listener)
     jobs = jobs_of(session)
     previous = jobs.enqueues[-1] if jobs.enqueues else None
     # Asking the session takes time in proportion to its pending objects, so a loop of enqueues asks only once.
     has_rows = (previous is not None and previous.follows_rows) or has_uncommitted_rows(session)
-    follows_commit = (jobs.has_committed or jobs.is_atomic) and is_autobegun(session) and not has_rows
+    has_no_rows = not has_rows and are_writes_known(session)
+    follows_commit = (jobs.has_committed or jobs.is_atomic) and is_autobegun(session) and has_no_rows
     if (flask := sys.modules.get("flask")) and flask.has_request_context() and not jobs.is_atomic and block is None:
         block = (previous and previous.block) or _watch_request(flask)
     # An async session is closed in another asyncio task, which does not see the exception that ends a request.
@@ -159,3 +163,6 @@ def _warn_of_close(discarded: list[_Enqueue]) -> None:
             "Call session.commit() after the enqueue, or session.rollback() to discard it on purpose.",
             subject,
         )
+
+
+_LISTENERS = {"after_commit": _on_commit, "after_rollback": _on_rollback, "after_transaction_end": _on_end}

@@ -1,11 +1,14 @@
 """Tell whether the open transaction of a SQLAlchemy session or connection has written anything.
 
 This goes by the kind of each statement, so it misses a `select` that calls a function which writes.
+
+Only the engines that Relet was given are watched. On any other engine, no statement counts as a write.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,12 +16,16 @@ from sqlalchemy import Connection, Engine, TextClause, event, text
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session, SessionTransaction
 
+from relet.introspection.sqlalchemy import add_listener, has_listener
+
 _OWN = "relet_own"
 """The execution option that marks Relet's own statements."""
 _WRITES = "relet_writes"
 """The attribute of a connection that holds its `_Writes`."""
 _BASELINES = "relet_baselines"
 """The attribute of a session that maps its connections to the number of writes from before its transaction."""
+_IS_GIVEN = "relet_is_given"
+"""The attribute that marks a session whose engines are watched."""
 _WRITING_SQL = re.compile(
     r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:insert|update|delete|merge|replace|call|create|alter|drop|truncate)\b",
     re.IGNORECASE | re.DOTALL,
@@ -32,14 +39,32 @@ class _Writes:
     has_last_statement_failed: bool = False
 
 
-def watch_writes() -> None:
-    """Listen to all engines and sessions. This may be repeated."""
-    if not event.contains(Engine, "begin", _on_begin):
-        event.listen(Engine, "begin", _on_begin)
-        event.listen(Engine, "after_cursor_execute", _on_statement)
-        event.listen(Engine, "handle_error", _on_error)
+def watch_transactions() -> None:
+    """Note which connections each session uses. Call this only during set-up, because it listens to all sessions."""
+    if not event.contains(Session, "after_begin", _on_session_begin):
         event.listen(Session, "after_begin", _on_session_begin)
         event.listen(Session, "after_transaction_end", _on_session_end)
+
+
+def watch_writes(engine: Engine) -> None:
+    """Count the writes of this engine's connections. This may be repeated, also while the engine is in use."""
+    if not has_listener(engine, "after_cursor_execute", _on_statement):
+        add_listener(engine, "begin", _on_begin)
+        add_listener(engine, "handle_error", _on_error)
+        add_listener(engine, "after_cursor_execute", _on_statement)
+
+
+def watch_engines_of(session: Session) -> None:
+    """Watch each engine as soon as this session uses it. The engine may not have existed during set-up."""
+    vars(session)[_IS_GIVEN] = True
+
+
+def are_writes_known(session: Session) -> bool:
+    """Return whether `has_uncommitted_rows` sees all statements of the session's transaction."""
+    return has_listener(session, "after_begin", _on_session_begin) and all(
+        has_listener(connection, "after_cursor_execute", _on_statement)
+        for connection in vars(session).get(_BASELINES, ())
+    )
 
 
 def own_statement(sql: str) -> TextClause:
@@ -75,16 +100,26 @@ def _on_begin(connection: Connection) -> None:
 
 
 def _on_statement(
-    connection: Connection, _cursor: object, sql: str, _params: object, context: Any, _many: bool
+    connection: Connection, _cursor: object, sql: object, _params: object, context: Any, _many: bool
 ) -> None:
     writes = _writes_of(connection)
     writes.has_last_statement_failed = False
-    if context is None or not (context.is_crud or _WRITING_SQL.match(sql)):
+    if context is None or not (context.is_crud or _is_write(sql, connection)):
         return
     if context.execution_options.get(_OWN):
         writes.by_relet += 1
     else:
         writes.by_application += 1
+
+
+def _is_write(sql: Any, connection: Connection) -> bool:
+    """Judge a statement, which a driver may also accept as bytes or as an object of `psycopg.sql`."""
+    if isinstance(sql, bytes):
+        sql = sql.decode("latin-1")
+    elif not isinstance(sql, str):
+        with suppress(Exception):  # The statement has run, so judging it must not fail.
+            sql = sql.as_string(connection.connection.driver_connection)
+    return not isinstance(sql, str) or _WRITING_SQL.match(sql) is not None
 
 
 def _on_error(context: ExceptionContext) -> None:
@@ -93,6 +128,8 @@ def _on_error(context: ExceptionContext) -> None:
 
 
 def _on_session_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    if _IS_GIVEN in vars(session):
+        watch_writes(connection.engine)
     vars(session).setdefault(_BASELINES, {}).setdefault(connection, _writes_of(connection).by_application)
 
 
