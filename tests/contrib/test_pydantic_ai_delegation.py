@@ -176,7 +176,8 @@ def test_retry_from_the_step_is_new_work(app: App, t: Harness):
 
     job = payouts.enqueue()
     t.run_until_idle()
-    app.dead.retry_from(job.id, "pay")
+    assert [step.name for step in app.flows.show(job.id).steps] == ["pay"]  # The saved responses are not shown.
+    assert app.dead.retry_from(job.id, "pay") == ["pay"]
     t.run_until_idle()
     assert office.paid == sorted(SUPPLIERS * 2)
 

@@ -151,6 +151,11 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
         return event_of(self.name)
 
     @property
+    def is_memo(self) -> bool:
+        """Whether this is a value that a step has saved for its later tries. Operators do not see such records."""
+        return self.name == MEMO_NAME
+
+    @property
     def has_succeeded(self) -> bool:
         """Whether the step or child job has succeeded.
 

@@ -90,7 +90,7 @@ def steps(call: Invocation, params: OneJob) -> FlowSteps:
 
 def steps_of(insights: Insights, flow: FlowRow | None) -> list[StepInfo]:
     """Return the steps of a flow, or an empty list if `flow` is None."""
-    return [StepInfo.of(row, flow) for row in insights.steps(flow.job_id)] if flow else []
+    return [StepInfo.of(row, flow) for row in insights.steps(flow.job_id) if not row.is_memo] if flow else []
 
 
 class EmitEvent(Input):
@@ -197,7 +197,7 @@ def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
         raise NotFound(f"There is no dead or waiting flow {job_id}. It may have finished, or been deleted.")
     call.audit.done = int(not params.dry_run)
     still_cancelled = 0 if params.dry_run else report_cancelled(call, [job_id.bytes])
-    return StepsReset(job_id, [row.label for row in rows], params.dry_run, still_cancelled)
+    return StepsReset(job_id, [row.label for row in rows if not row.is_memo], params.dry_run, still_cancelled)
 
 
 class UndoStarted(Record, frozen=True):

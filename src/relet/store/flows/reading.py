@@ -131,7 +131,7 @@ def steps_of_round(tx: Tx, flow: FlowRow) -> list[StepRow]:
     If the flow has started over, for example with `flow.again`, the steps from before that restart are left out.
     """
     rows = map(step_of, tx.all("step_all", job_id=flow.job_id, state=ANY_TEXT))
-    return sorted((row for row in rows if row.round == flow.round), key=lambda row: row.seq)
+    return sorted((row for row in rows if row.round == flow.round), key=lambda row: (row.seq, row.is_memo))
 
 
 def step_of(row: Row) -> StepRow:

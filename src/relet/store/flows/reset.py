@@ -49,7 +49,7 @@ def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
             "from the beginning. Nothing was changed. Retry it without choosing a step."
         )
     rows = steps_of_round(tx, flow)
-    first = find_step(rows, step, "recorded step")
+    first = find_step([row for row in rows if not row.is_memo], step, "recorded step")
     reset = [row for row in rows if row.seq >= first.seq]
     _refuse_lost_effects(tx, flow, reset)
     return reset

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
-from relet.job.steps import MEMO_NAME, StepKey, StepKind, StepRow, StepState, awaited_breaker
+from relet.job.steps import StepKey, StepKind, StepRow, StepState, awaited_breaker
 from relet.records.formatting import size
 from relet.runtime.clock import SECOND
 from relet.store.flows.breaker_waits import closed_breakers
@@ -115,8 +115,8 @@ class Journal:
                 self.generations = store.insights.step_generations(flow.job_id, flow.round)
             if closed := closed_breakers(store.insights, rows):
                 rows = [replace(row, due_at=self.now()) if awaited_breaker(row) in closed else row for row in rows]
-        self.memos = {row.key: row.value for row in rows if row.name == MEMO_NAME and row.value}
-        rows = [row for row in rows if row.name != MEMO_NAME]
+        self.memos = {row.key: row.value for row in rows if row.is_memo and row.value}
+        rows = [row for row in rows if not row.is_memo]
         self.round = flow.round
         self.version = flow.version
         self._flow_stored = True
