@@ -8,7 +8,8 @@ from uuid import UUID, uuid4
 import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Limit, Reject
-from relet.runtime.clock import DAY, derived_id, time_of_id
+from relet.job.job import NewJob, Options
+from relet.runtime.clock import DAY, SECOND, derived_id, time_of_id
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import BedHarness
@@ -185,3 +186,29 @@ def test_child_of_an_old_flow_is_kept_and_found_like_any_new_job(app: App, t: Ha
 
     t.advance("5d")
     assert bills_after_pruning() == 0
+
+
+@pytest.mark.parametrize("starts", [1, 2])
+def test_earlier_call_from_an_outbox_does_not_overwrite_a_job_that_an_old_flow_has_started(
+    app: App, t: Harness, starts: int
+):
+    @app.task(name="index", unique="all", debounce="1h")
+    def index(version: str) -> None: ...
+
+    @app.task
+    def edit(flow: Flow) -> None:
+        flow.sleep("1d")
+        for number in range(starts):
+            flow.start(index.call("new"), key=number)
+
+    edit.enqueue()
+    t.run_until_idle()
+    t.advance("1d")
+    t.run_until_idle()
+    options = Options(unique="all", outbox_at=t.clock.now() - SECOND)
+    with app._shared_store.use() as store:
+        store.enqueue(
+            [NewJob(app.ids.job(), "index", args='{"version":"old"}', options=options, on_conflict="debounce")]
+        )
+
+    assert len(t.enqueued(index)) == len(t.enqueued(index, version="new")) == 1

@@ -85,7 +85,8 @@ def _chain_runs(schedule: str, runs: Mapping[bytes, str]) -> SqlScript[set[bytes
     first = min(runs)
     rows = yield SqlStep("firing_oldest", [{"schedule": schedule, "job_id": first}], fetch=True)
     older = [job_id for (job_id,) in rows]
-    if (yield from waits_for(older, first)) if older else runs[first] == DUE:
+    may_be_late = not older and runs[first] == DUE
+    if may_be_late or (older and (yield from waits_for(older, first))):
         # No older run can go first, so only a run that is in progress can be in the way.
         older = yield from _unblocked_runs(schedule, runs)
     ahead = [*older, *runs]

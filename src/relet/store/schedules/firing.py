@@ -289,7 +289,8 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) 
         previous = before.options.fire.due_at
     is_sequential = schedule.overlap != "allow" and schedule.mode is not Mode.CONTINUOUS
     # A run that is created late has an older id than a run that was triggered or backfilled since its due time.
-    ahead = [before.id] if before is not None else [*[other for other in live if other < job_id][-1:], *live[-1:]]
+    older = [other for other in live if other < job_id]
+    ahead = {before.id} if before is not None else {*older[-1:], *live[-1:]}
     start_at = schedule.rule.start_at(schedule.name, run.due_at) if schedule.rule is not None and run.planned else None
     # Expiry and deadline count from the moment when the run may start, so that the jitter does not use them up.
     delay_us = 0 if start_at is None else max(0, start_at - now)
@@ -304,5 +305,5 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) 
         # If the arguments are encrypted, the job requires a worker that has their encryption key.
         needs_for(schedule.args, schedule.needs),
         run_at=start_at,
-        after=tuple(After(other, ParentEnd.END) for other in sorted(set(ahead))) if is_sequential else (),
+        after=tuple(After(other, ParentEnd.END) for other in sorted(ahead)) if is_sequential else (),
     )
