@@ -366,6 +366,7 @@ def test_copy_of_the_outbox_is_warned_of_once_unless_a_worker_reads_it(orm, app,
 TRACED_POLLS = """
 import sys, psycopg, sentry_sdk
 from opentelemetry.sdk.trace import TracerProvider, export
+from sentry_sdk.integrations import asyncpg, django, sqlalchemy
 from relet import App
 from relet.store.external_tx.outbox import peek
 from tests.atomic.orms import ORMS
@@ -376,7 +377,8 @@ class Printing(sentry_sdk.transport.Transport):
 
 shop = ORMS[sys.argv[1]](App("sqlite:///:memory:"), sys.argv[2])
 shop.request(lambda: shop.enqueue(shop.ship))
-sentry_sdk.init(transport=Printing(), traces_sample_rate=1.0)
+integrations = [asyncpg.AsyncPGIntegration(), django.DjangoIntegration(), sqlalchemy.SqlalchemyIntegration()]
+sentry_sdk.init(transport=Printing(), traces_sample_rate=1.0, integrations=integrations, auto_enabling_integrations=False)
 provider = TracerProvider()
 provider.add_span_processor(export.SimpleSpanProcessor(export.ConsoleSpanExporter()))
 

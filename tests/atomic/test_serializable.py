@@ -196,6 +196,9 @@ def test_concurrent_increments_are_all_kept(shop):
 def test_relets_own_statements_cause_no_conflict(name, app, migrated_pg_url, holds_store):
     with App(migrated_pg_url) if holds_store else app as app, closing(ORMS[name](app, migrated_pg_url)) as shop:
         calls, together = [], threading.Barrier(4)
+        shop.sql(
+            "insert into jobs_receipt values ('old', '', '', 0, 0); analyze jobs_receipt"
+        )  # It is now cheapest to scan.
 
         @shop.task(**SERIALIZABLE)
         def pay(n: int) -> None:
