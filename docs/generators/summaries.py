@@ -37,7 +37,8 @@ SECTIONS = (
         "Flow",
         "flow",
         "A [flow](../how-to/flows.md) gets `flow` as its first parameter, which also has the members of `ctx`. An "
-        "`async def` flow takes an `AsyncFlow`, and awaits the same methods.",
+        "`async def` flow takes an `AsyncFlow`, and awaits the same methods. It also has `flow.cancel(task)`, which "
+        "[stops a child job](../how-to/flows.md#concurrent-steps).",
     ),
     Section("Test harness", "t", "The fixture `relet_test` returns the [test harness](../how-to/testing.md) `t`."),
     Section("Many jobs", "app.jobs", "`app.jobs` finds jobs, and changes them by id or by filter.", JobConditions),
