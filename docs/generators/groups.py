@@ -23,6 +23,7 @@ TASK_OPTIONS = {
     "Duplicates and order": "on_conflict debounce max_wait rerun order order_on_dead",
     "Limits and routing": "limits fair_by requires",
     "Child processes": "executor memory cpu",
+    "Flows": "version",
     "Encryption": "searchable",
 }
 CALL_OPTIONS = {
