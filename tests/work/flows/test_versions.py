@@ -208,6 +208,16 @@ def test_workers_do_not_show_versions_among_their_offers(app, shop):
     assert {worker.offers for worker in app.workers.list()} == {()}
 
 
+@one_engine
+def test_routine_can_be_a_flow_with_a_version(app, t):
+    @app.routine(every="1h", version=2)
+    def close_books(flow: Flow) -> int:
+        return flow.version
+
+    t.play("1m")
+    assert t.assert_enqueued(close_books).result(0) == 2
+
+
 @pytest.mark.parametrize("version", [0, -1, 20270101, "2", 2.0, True, None])
 def test_invalid_version_is_refused(app, version):
     def order(flow: Flow) -> None: ...

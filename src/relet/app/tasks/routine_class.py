@@ -126,8 +126,9 @@ def routine_options_of(cls: type[Routine], databases: Sequence[ApplicationDataba
 
     Raises DefinitionError for an attribute that looks like a misspelled option.
     """
-    # Classes that are older than these three options may use their names for their own purposes.
-    known = [name for name in RoutineOptions.__annotations__ if name not in ("max_attempts", "atomic", "isolation")]
+    # Classes that are older than these options may use their names for their own purposes.
+    newer = ("max_attempts", "atomic", "isolation", "version")
+    known = [name for name in RoutineOptions.__annotations__ if name not in newer]
     for base in cls.__mro__[: cls.__mro__.index(Routine)]:
         for attribute in vars(base):
             meant = nearest(attribute, known)

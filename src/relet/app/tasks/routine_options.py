@@ -162,6 +162,8 @@ class RoutineOptions(WhenOptions, total=False):
     breaker: Breaker
     atomic: bool | ApplicationDatabase
     isolation: Literal["serializable"]
+    version: int
+    """The version of the code, if the function is a flow. A `Routine` class cannot be a flow."""
 
 
 def task_options(given: RoutineOptions) -> TaskOptions:
