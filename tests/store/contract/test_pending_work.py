@@ -24,7 +24,7 @@ SECRET = "whsec_" + "A" * 32
 
 
 def pending_kinds(store):
-    return store.pending_work(SOON, DEPTH) - {PendingWork.DEPTH}
+    return store.pending_work(SOON, DEPTH) - {PendingWork.DEPTH, PendingWork.READY}
 
 
 def use_up_a_budget(store):
@@ -118,6 +118,13 @@ def test_store_reports_pending_work_until_an_emitted_event_is_delivered(store):
     store.deliver(10)
 
     assert pending_kinds(store) == set()
+
+
+def test_only_ready_jobs_trigger_the_search_for_stuck_jobs(store):
+    put(store, new(delay_us=60 * SECOND))
+    assert PendingWork.READY not in store.pending_work(SOON, DEPTH)
+    put(store, new())
+    assert PendingWork.READY in store.pending_work(SOON, DEPTH)
 
 
 def test_delayed_jobs_and_schedules_trigger_maintenance_only_when_they_are_due_soon(store, bed):
