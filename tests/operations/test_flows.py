@@ -311,6 +311,8 @@ def test_check_counts_versions_and_refuses_rollback(app, cli, monkeypatch):
     release(4)
     assert "none before version 2, 2 flows of version 2, 1 flow of version 3, 0 flows of version 4" in cli(*check)
     assert json.loads(cli(*check, "--json"))["versions"] == {"subscribe": {"2": 2, "3": 1, "4": 0}}
+    assert "subscribe: 1 flow of version 3, such as" in cli(*check)
+    assert re.search(r"subscribe +3 ", cli("flows", "ls"))
     release(2)
     assert "would wait until version 3 is deployed again" in cli(*check, status=6)
 

@@ -137,6 +137,38 @@ def test_undo_of_newer_flow_waits_for_code_that_has_its_undo_tasks(app, t, shop)
     assert shop.refunds == ["receipt"]
 
 
+def test_status_warns_of_sleeping_flows_after_a_rollback(app, shop):
+    def warnings():
+        return [(one.severity, one.what) for one in app.status().problems if one.kind == "newer_code_needed"]
+
+    for version in (1, 2, 3):
+        shop.begin(version)
+    assert warnings() == []
+    shop.deploy(1)
+    assert warnings() == [
+        ("warning", "2 waiting flows of order will not continue, because the workers have older code")
+    ]
+
+
+def test_check_counts_flow_whose_undo_is_unfinished(app, t, shop):
+    @app.task(name="refund_later")
+    def refund_later(receipt: str) -> None:
+        raise Reject("the provider is down")
+
+    def order(flow: Flow) -> None:
+        flow.step(shop.charge.call(), key=1, undo=refund_later)
+        flow.step(shop.charge.call(), key=2, undo=shop.refund)
+        raise Cancel
+
+    job = shop.begin(1, order)
+    shop.deploy(2)
+    assert [(flow.job_id, flow.version, flow.ok) for flow in check(app, "order")] == [(job.id.bytes, 1, True)]
+    del app.tasks["refund"], app.tasks["refund_later"]
+    assert [flow.unknown for flow in check(app)] == [("refund_later",)]
+    app.dead.resolve(app.flows.show(job.id).flow.undo_id)
+    assert list(check(app)) == []
+
+
 @pytest.mark.parametrize("first", [1, 2])
 def test_again_adopts_current_version(app, t, shop, first):
     seen = []
@@ -208,14 +240,14 @@ def test_workers_do_not_show_versions_among_their_offers(app, shop):
     assert {worker.offers for worker in app.workers.list()} == {()}
 
 
-@one_engine
-def test_routine_can_be_a_flow_with_a_version(app, t):
+def test_routine_can_be_a_flow_with_a_version(app):
     @app.routine(every="1h", version=2)
     def close_books(flow: Flow) -> int:
         return flow.version
 
-    t.play("1m")
-    assert t.assert_enqueued(close_books).result(0) == 2
+    with Harness(app) as t:
+        t.play("1m")
+        assert t.assert_enqueued(close_books).result(0) == 2
 
 
 @pytest.mark.parametrize("version", [0, -1, 20270101, "2", 2.0, True, None])

@@ -50,9 +50,11 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     filters = {"task": args.task, "search": args.search, "waiting_for": args.waiting_for, "finished": args.all}
     rows = host.collect_pages(flows.ls, lambda page: page.flows, before=before, limit=args.limit, **filters)
     cursor = rows[-1].id if len(rows) == args.limit else None
+    has_versions = any(flow.version > 1 for flow in rows)
     columns = [
         Column("id", lambda flow: flow.id),
         Column("task", lambda flow: flow.task, flexible=True),
+        *([Column("version", lambda flow: str(flow.version), right=True)] if has_versions else []),
         Column("state", lambda flow: flow.state, state=True),
         Column("age", lambda flow: ago(flow.created_at, now), right=True, optional=True),
         Column("at", _position_text, flexible=True),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -45,7 +45,7 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
     failed = sum(not flow.ok for flow in checks)
     versions = _count_versions(app, checks, task)
     if out.form == "text":
-        out.record(checks, lambda: [*_summary_lines(checks), *_version_lines(versions)])
+        out.record(checks, lambda: [*_summary_lines(checks, versions), *_version_lines(versions)])
     else:
         out.records("flows", checks, (), ok=not failed, versions=versions)
     out.info(f"checked {plural(len(checks), 'flow')}, {failed:,} with problems; nothing was changed")
@@ -95,13 +95,14 @@ def _version_lines(versions: Mapping[str, Mapping[int, int]]) -> Iterator[str]:
         yield safe_text(f"{'versions':<8} {task}: {', '.join(parts)}")
 
 
-def _summary_lines(checks: Iterable[FlowCheck]) -> Iterator[str]:
+def _summary_lines(checks: Iterable[FlowCheck], versioned_tasks: Container[str]) -> Iterator[str]:
     """Group flows with similar results, and describe one example of each group."""
     groups: dict[tuple[bool, str, int, str], list[FlowCheck]] = defaultdict(list)
     for flow in checks:
         groups[flow.ok, flow.task, flow.version, _VARIABLE_PARTS.sub("", " ".join(_findings(flow)))].append(flow)
-    for (ok, task, *_), flows in sorted(groups.items()):
-        yield safe_text(f"{'ok' if ok else 'PROBLEM':<8} {task}: {plural(len(flows), 'flow')}, such as {flows[0].id}")
+    for (ok, task, version, _), flows in sorted(groups.items()):
+        count = plural(len(flows), "flow") + (f" of version {version}" if task in versioned_tasks else "")
+        yield safe_text(f"{'ok' if ok else 'PROBLEM':<8} {task}: {count}, such as {flows[0].id}")
         yield from (safe_text(f"{'':<9}{line}") for line in _findings(flows[0]) or ["would finish"])
         if flows[0].stranded:
             yield f"{'':<9}stays asleep after the deploy, until you run: relet jobs snooze {flows[0].id} --due now"

@@ -44,6 +44,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     jobs.stuck_flows,
     jobs.dead_dependencies,
     jobs.waits_for_newer_code,
+    jobs.flows_newer_than_workers,
     jobs.blocked_lines,
     jobs.blocking_limits,
     jobs.held_customers,

@@ -5,6 +5,7 @@ Such a job may be a flow that cannot continue, or may wait for another job, for 
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from shlex import quote
 from urllib.parse import urlencode
 
@@ -13,11 +14,12 @@ from msgspec.structs import replace
 from relet.formats.envelope import PREFIX
 from relet.formats.ids import id_text
 from relet.formats.textsafe import clip
+from relet.job.flow_versions import version_in, version_need
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.records.output import compact, redact_data
-from relet.records.record import decode_object
+from relet.records.record import decode_object, decode_string_list
 from relet.rules.limits.keyed_limits import FOREVER
 from relet.rules.monitoring.severity import Severity
 from relet.store.port.problems import MAX_STUCK_JOBS, StuckJobs, StuckReason
@@ -89,6 +91,36 @@ def waits_for_newer_code(snapshot: Snapshot) -> Problems:
         advice = "finish the deploy, or see what the workers do not know: relet why {id}"
         problem = _stuck(Kind.NEWER_CODE_NEEDED, "info" if is_recent else "critical", group, what, advice)
         yield replace(problem, quiet=is_recent, causes=(Kind.NO_WORKER,))
+
+
+def flows_newer_than_workers(snapshot: Snapshot) -> Problems:
+    """Report waiting flows whose workers all have older code, as after a rollback.
+
+    Such a flow does no harm until it wakes up. It is then reported as a ready job that no worker can run.
+    """
+    stranded: dict[str, Counter[int]] = defaultdict(Counter)
+    for task, queue, needs, flows in snapshot.facts.versioned_flows:
+        version = version_in(decode_string_list(needs))
+        workers = [worker for worker in snapshot.claiming if worker.can_run(task, queue, ())]
+        if workers and not any(version_need(task, version) in worker.offers for worker in workers):
+            stranded[task][version] += flows
+    for task, by_version in stranded.items():
+        version = max(by_version)
+        since_at = max(
+            (at for at, gone in snapshot.departures if version_need(task, version) in gone.offers), default=0
+        )
+        what = f"{plural(by_version.total(), 'waiting flow')} of {task} will not continue, because the workers have older code"
+        advice = f"deploy version {version} or later of this flow; see: relet flows ls --task {quote(task)}"
+        yield Problem(
+            Kind.NEWER_CODE_NEEDED,
+            f"{task}/version",
+            "warning",
+            what,
+            advice,
+            since_at or snapshot.now,
+            f"/flows?{urlencode({'task': task})}",
+            quiet=snapshot.is_recent(since_at),
+        )
 
 
 def _count(group: StuckJobs, noun: str) -> str:

@@ -60,6 +60,7 @@ class FlowReading:
                 least=wanted.least or FIRST_ID,
                 task=wanted.task,
                 done=int(wanted.finished),
+                undo_jobs=int(wanted.undo_jobs),
                 name_like=re.sub("[!%_]", r"!\g<0>", wanted.waiting_for).replace("*", "%"),
                 limit=page_size(wanted.limit),
             )

@@ -204,6 +204,8 @@ class FlowFilter(msgspec.Struct, frozen=True):
     least: bytes | None = None
     """The lowest job id to search. `flow_window` finds it."""
     limit: int = 50
+    undo_jobs: bool = False
+    """Whether to list the jobs that undo flows, instead of the flows."""
 
 
 class NewEvent(NamedTuple):

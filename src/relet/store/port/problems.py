@@ -38,6 +38,15 @@ class StuckJobs(NamedTuple):
     since_at: int
 
 
+class VersionedFlows(NamedTuple):
+    """Waiting flows that have the same task, queue and requirements, which include a version above 1."""
+
+    task: str
+    queue: str
+    needs: str
+    flows: int
+
+
 class ReadyJob(NamedTuple):
     """A job near the front of its queue."""
 
@@ -147,6 +156,7 @@ class ProblemFacts(NamedTuple):
     """The schedules that are paused without a reason, and whose next due time has passed."""
     code_waits: list[StuckJobs]
     """The jobs that wait for a worker with newer code, by task."""
+    versioned_flows: list[VersionedFlows]
     activity: list[TaskActivity]
     dead: list[FailedJob]
     """The newest unresolved dead letters since `old_dead_until`."""

@@ -27,6 +27,7 @@ from relet.store.port.problems import (
     StuckReason,
     TaskActivity,
     Throughput,
+    VersionedFlows,
 )
 from relet.store.port.rows import ScheduleRow
 from relet.store.schedules.reading import schedule_row_of, with_dormancy
@@ -71,6 +72,7 @@ class ProblemReading(StoreMethods):
                 schedules=with_dormancy(tx, schedule_rows),
                 paused_schedules=with_dormancy(tx, paused),
                 code_waits=_by_name(_code_waits(tx, cap, ready_cap)),
+                versioned_flows=[VersionedFlows(*row) for row in tx.all("problem_versioned_flows", cap=cap)],
                 activity=[TaskActivity(*row) for row in tx.all("problem_activity")],
                 dead=[
                     FailedJob(job, task, error, at, at, "", None, bool(rejected))

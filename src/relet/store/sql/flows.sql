@@ -254,7 +254,7 @@ select s.offers from relet.attempt a join relet.session s on s.id = a.session_id
 -- name: flow_page
 -- Return a page of flows, newest first (primary key, backwards). '' matches any text.
 select f.job_id from relet.flow f
-where f.job_id < :before and f.job_id >= :least and f.undoes is null
+where f.job_id < :before and f.job_id >= :least and (f.undoes is null) = (:undo_jobs = 0)
   and (select count(*) from relet.job j where j.id = f.job_id and (:task = '' or j.task = :task)) = 1
   and (:done = 1 or (select e.job_id from relet.finished e where e.job_id = f.job_id) is null)
   and (:name_like = '' or exists (

@@ -134,6 +134,12 @@ lookup join relet.job j on j.id = c.job_id
 where c.releases > 0 and j.options like '%"code_wait"%'
 limit :limit;
 
+-- name: problem_versioned_flows
+-- Count the flows with a version among the newest `:cap` scheduled jobs (primary key, backwards).
+select c.task, c.queue, c.needs, count(*)
+from (select task, queue, needs from relet.scheduled order by job_id desc limit :cap) c
+where c.needs like '%"relet_version=%' group by c.task, c.queue, c.needs;
+
 -- name: problem_activity
 -- Return when the runs of each task last ended and succeeded (primary key). Release 0.2.0 does not record these times.
 -- While its workers are known, the end of each minute in which only they have counted runs stands in.

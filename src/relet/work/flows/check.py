@@ -23,7 +23,8 @@ from relet.job.error_matching import is_final_flow_error, verdict_in
 from relet.job.job import Claim, ClaimKey, Counters, NewBatch, NewJob, options_of
 from relet.job.outcome import Ended, FlowSuspended
 from relet.job.state import State
-from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.job.steps import FOREVER_US, UNDO_SUFFIX, StepKind, StepRow, StepState
+from relet.rules.why.flows import steps_to_undo
 from relet.store.db.options import with_changes
 from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow
@@ -104,7 +105,8 @@ class FlowCheckResult(NamedTuple):
 def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
     """Replay each unfinished flow that has stored steps against the current code, and yield the results, newest first.
 
-    No step runs and nothing is written, but the code between steps does run. Raises StoreError.
+    The flows that are being undone come last. No step runs and nothing is written, but the code between steps does run.
+    Raises StoreError.
     """
     drivers: dict[str, FlowDriver] = {}
     for flow, job, now in _unfinished_flows(app, task):
@@ -129,19 +131,48 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
             )
             result = Context().run(run_on_new_loop if flow_task.is_async else run_synchronously, replay)
             yield result._replace(version=flow.version)
+    yield from _check_undos(app, task)
+
+
+def _check_undos(app: App, task: str) -> Iterator[FlowCheckResult]:
+    """Check the flows that have ended but are not undone yet, because they still need their undo tasks."""
+    for undo in _all_flows(app, FlowFilter(task and task + UNDO_SUFFIX, undo_jobs=True)):
+        if undo.undoes is None or undo.state is State.WAITING:  # Its flow has not been given up.
+            continue
+        with app._shared_store.use() as store:
+            if (letter := store.insights.dead_letter(undo.job_id)) is not None and letter.resolved:
+                continue
+            rows = [row for row in store.insights.steps(undo.undoes) if row.round == undo.round]
+            undone = {(row.task, row.key) for row in store.insights.steps(undo.job_id) if row.has_succeeded}
+        name = undo.task.removesuffix(UNDO_SUFFIX)
+        needed = {name, *(row.undo for row in steps_to_undo(rows) if row.undo and (row.undo, row.label) not in undone)}
+        yield FlowCheckResult(
+            undo.undoes,
+            name,
+            waits=("its undo",),
+            unknown=tuple(sorted(needed - app.tasks.keys())),
+            version=undo.version,
+            is_newer=name in app.tasks and undo.version > app.tasks[name]._spec.version,
+        )
 
 
 def _unfinished_flows(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, int]]:
-    page_filter = FlowFilter(task)
+    for flow in _all_flows(app, FlowFilter(task)):
+        with app._shared_store.use() as store:
+            job = None if flow.released else store.insights.job(flow.job_id)
+            now = store.now()
+        if job is not None:
+            yield flow, job, now
+
+
+def _all_flows(app: App, wanted: FlowFilter) -> Iterator[FlowRow]:
     while True:
         with app._shared_store.use() as store:
-            page = store.insights.flows(page_filter)
-            now = store.now()
-            jobs = [(flow, store.insights.job(flow.job_id)) for flow in page if not flow.released]
+            page = store.insights.flows(wanted)
         if not page:
             return
-        yield from ((flow, job, now) for flow, job in jobs if job is not None)
-        page_filter = replace(page_filter, before=page[-1].job_id)
+        yield from page
+        wanted = replace(wanted, before=page[-1].job_id)
 
 
 async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCheckResult:
