@@ -72,7 +72,8 @@ class JobPage(Record, frozen=True):
     To get the next page, pass the value of `next` as the parameter `before`. `next` is null on the last page.
 
     A filtered search stops after one second, so a short page is not always the last. `back_to` then shows how far back
-    the search got: all jobs enqueued since that time were checked.
+    the search got. The child jobs of a flow are listed at their flow's time, and a scheduled run at its due time, so
+    follow `next` to find every recent job.
     """
 
     jobs: list[JobInfo]
@@ -302,7 +303,7 @@ class SearchPage(Record, frozen=True):
     looked_at: int
     """The number of jobs that were scanned."""
     back_to: datetime | None
-    """The search covered the jobs enqueued since this time."""
+    """The search covered the jobs enqueued since this time, except for the children of older flows and late scheduled runs."""
     next: UUID | None
     """The job id at which to continue the search, or null if all jobs were scanned."""
 
@@ -335,7 +336,9 @@ def search(call: Invocation, params: SearchJobs) -> SearchPage:
         passed_since = (
             job_filter.created_after is not None and back_to is not None and back_to < job_filter.created_after
         )
-        if before is None or passed_since or call.app.clock.steady() > until:
+        # A recent child job has an id beside that of its flow, however old the flow is.
+        is_complete = before is None or (passed_since and call.store.insights.flow_window(before, 0) is None)
+        if is_complete or call.app.clock.steady() > until:
             break
     return SearchPage(
         jobs=found,

@@ -9,6 +9,8 @@ import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Limit, Reject
 from relet.job.job import NewJob, Options
+from relet.operations import jobs as job_operations
+from relet.operations.python import run_operation
 from relet.runtime.clock import DAY, SECOND, derived_id, time_of_id
 from relet.testing import Harness
 from tests.store.beds import Bed
@@ -212,3 +214,22 @@ def test_earlier_call_from_an_outbox_does_not_overwrite_a_job_that_an_old_flow_h
         )
 
     assert len(t.enqueued(index)) == len(t.enqueued(index, version="new")) == 1
+
+
+def test_search_by_time_finds_the_recent_child_of_an_old_flow(
+    app: App, t: Harness, billing: Billing, monkeypatch: pytest.MonkeyPatch
+):
+    @app.task(name="renew")
+    def renew(flow: Flow) -> None:
+        flow.sleep("40d")
+        flow.run(billing.bill.call("needle"))
+
+    renew.enqueue()
+    t.run_until_idle()
+    t.advance("1d")
+    for _ in range(3):
+        billing.bill.enqueue("hay")
+    t.run_until_idle(skip_ahead=True)
+    monkeypatch.setattr(job_operations, "SEARCH_WINDOW", 2)
+    page = run_operation(app, job_operations.search, "", text="needle", since="1h")
+    assert [job.args for job in page.jobs] == [{"customer": "needle"}]
