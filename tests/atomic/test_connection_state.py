@@ -6,11 +6,12 @@ from contextvars import ContextVar
 from uuid import uuid4
 
 import pytest
-from sqlalchemy import Column, Integer, String, event
-from sqlalchemy.orm import DeclarativeBase
+from sqlalchemy import Column, Integer, String, create_engine, event, insert, select, text
+from sqlalchemy.orm import DeclarativeBase, scoped_session, sessionmaker
 
 from relet import App, Context
-from tests.atomic.orms import ORMS, SCOPED_ORMS, SqlalchemyShop
+from relet.contrib.sqlalchemy import Database, add_tables
+from tests.atomic.orms import ORMS, SCOPED_ORMS, SqlalchemyShop, with_driver
 from tests.support.waiting import WAIT_SECONDS, until
 
 SETTINGS = "select current_user || ' ' || current_setting('search_path')"
@@ -222,6 +223,68 @@ def test_tenant_of_a_listener_is_applied_or_warned_of(app, t, pg_url, role, capl
 
         assert tenants_entries(shop) == (["payment"] * 2 if way in ("after_begin", "hook") else [])
         assert len(warnings(caplog)) == (way != "after_begin")
+
+
+@pytest.mark.parametrize("holds_store", [False, True])
+@pytest.mark.parametrize("is_scoped", [False, True])
+@pytest.mark.parametrize("write", ["execute", "add", "connection"])
+def test_after_begin_applies_the_same_tenants_as_in_a_plain_session(app, pg_url, write, is_scoped, holds_store):
+    class Base(DeclarativeBase): ...
+
+    class Invoice(Base):
+        __tablename__ = "invoice"
+        id = Column(Integer, primary_key=True)
+        meant = Column(String)
+        applied = Column(String, server_default=text("current_setting('app.tenant')"))
+
+    add_tables(Base.metadata)
+    engine = create_engine(with_driver(pg_url))
+    Base.metadata.create_all(engine)
+    sessions = sessionmaker(engine)
+    tenant = ContextVar("tenant", default="nobody")
+
+    @event.listens_for(sessions, "after_begin")
+    def apply_tenant(_session, _transaction, connection):
+        connection.execute(text("select set_config('app.tenant', :name, true)"), {"name": tenant.get()})
+
+    def bill(session, name):
+        tenant.set(name)
+        if write == "add":
+            session.add(Invoice(meant=name))
+        else:
+            (session if write == "execute" else session.connection()).execute(insert(Invoice).values(meant=name))
+
+    def bill_all(session):
+        notify.enqueue()
+        for name in ("first", "after-enqueue"):
+            bill(session, name)
+            session.commit()
+            notify.enqueue()
+        session.execute(text("select 1"))
+        session.close()
+        bill(session, "after-close")
+        session.commit()
+
+    def bill_in_blocks():
+        for name in ("block-1", "block-2"):
+            with db.session:
+                bill(db.session, name)
+
+    with App(pg_url) if holds_store else app as app:
+        db = Database(app, scoped_session(sessions) if is_scoped else sessions)
+        notify = app.task(name="notify")(lambda: None)
+        tasks = [
+            app.task(name="control", retry=1)(lambda: bill_all(sessions())),
+            app.task(name="atomic", retry=1, atomic=db)(lambda: bill_all(db.session)),
+            app.task(name="blocks", retry=1, atomic=db)(bill_in_blocks),
+        ]
+        with app.worker():
+            for task in tasks:
+                task.enqueue().result(WAIT_SECONDS)
+    with engine.connect() as connection:
+        rows = connection.execute(select(Invoice.meant, Invoice.applied)).all()
+    engine.dispose()
+    assert (len(rows), [row for row in rows if row.meant != row.applied]) == (8, [])
 
 
 def test_listener_that_only_observes_the_pool_is_not_warned_of(app, t, pg_url, caplog):

@@ -103,6 +103,12 @@ def expunge_only(session: Session, objects: Iterable[object]) -> None:
     session._expunge_states([instance_state(each) for each in objects])
 
 
+def application_listeners(session: Session, name: str) -> list[Callable[..., object]]:
+    """Return the functions that a session calls for an event, apart from Relet's own."""
+    listeners = getattr(session.dispatch, name)
+    return [each for each in listeners if not str(getattr(each, "__module__", "")).startswith("relet.")]
+
+
 def has_listener(target: Any, name: str, listener: Callable[..., object]) -> bool:
     """Return whether an engine, connection or session calls this listener, which it may have inherited.
 

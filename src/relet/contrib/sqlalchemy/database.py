@@ -47,7 +47,7 @@ from relet.store.external_tx.application import (
 )
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
 from relet.store.external_tx.sqlalchemy_discarded_jobs import watch_sessions
-from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async
+from relet.store.external_tx.sqlalchemy_sessions import blocking, connection_for_enqueue, is_async
 from relet.store.external_tx.transactions import kind_of
 
 if TYPE_CHECKING:
@@ -123,9 +123,10 @@ class Database(ApplicationDatabase, Generic[S]):
 
     def begin_run(self, *, is_serializable: bool = False) -> AtomicTransaction:
         with limited_begin():
-            return self._begin(None, is_serializable)
+            return self.begin(None, is_serializable=is_serializable)
 
-    def _begin(self, bound: object | None, is_serializable: bool) -> AtomicTransaction:
+    def begin(self, bound: object | None, *, is_serializable: bool = False) -> AtomicTransaction:
+        """Begin a transaction with a session of its own, or a savepoint if `bound` has a transaction in this database."""
         bind = self._checked_bind()
         with ExitStack() as cleanup:
             outer = None if bound is None else blocking(bound)
@@ -151,14 +152,14 @@ class Database(ApplicationDatabase, Generic[S]):
     def begin_direct_call(self, bound: object | None, *, is_serializable: bool = False) -> AtomicTransaction:
         registry = self._registry
         if registry is None:
-            return self._begin(bound, is_serializable)
+            return self.begin(bound, is_serializable=is_serializable)
         if (outer := atomic_transaction()) is not None:
             return CallersTransaction(self, outer.sql, outer.session)
         if bound is None and registry.current_scope() is not None and registry.has():
             session = registry()
             if blocking(session).in_transaction() and (sql := self.sql_in(session)) is not None:
                 return CallersTransaction(self, sql, session)
-        return self._begin(bound, is_serializable)
+        return self.begin(bound, is_serializable=is_serializable)
 
     def sql_in(self, tx: object) -> Sql | None:
         connection = self._connection_of(blocking(tx)) if kind_of(tx).startswith("sqlalchemy") else None
@@ -250,4 +251,4 @@ class Database(ApplicationDatabase, Generic[S]):
             return tx if address_of(tx) == address else None
         binds = filter(None, (bind_for_writes(tx), *binds_of(tx)))
         found = next((each for each in binds if address_of(each) == address), None)
-        return None if found is None else tx.connection(bind_arguments={"bind": found})
+        return None if found is None else connection_for_enqueue(tx, found)

@@ -11,6 +11,7 @@ from typing import Any
 from sqlalchemy import Connection, event
 from sqlalchemy.orm import SessionTransaction
 
+from relet.contrib.sqlalchemy.begin_listeners import BeginListeners
 from relet.contrib.sqlalchemy.engines import in_greenlet
 from relet.errors import UsageError
 from relet.introspection.sqlalchemy import as_if_flushing, replace_execution_options
@@ -30,6 +31,7 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool, is_se
     usual_classes = inner.__class__, session.__class__
     inner.__class__ = _blocking_subclass(inner.__class__)
     inner.relet_connection = connection
+    inner.relet_begin_listeners = BeginListeners(inner)
     inner.relet_options = options = connection.get_execution_options()
     inner.relet_isolation = "SERIALIZABLE" if is_serializable else options.get("isolation_level")
 
@@ -62,6 +64,7 @@ def _blocking_subclass(base: Any) -> type:
             return base.begin(self, nested)
 
         connection = partialmethod(_connection_with_options, base.connection)
+        relet_connection_for_enqueue = base.connection
 
         def close(self: Any) -> None:
             _close(self, sys.exception())
@@ -101,6 +104,7 @@ def _connection_with_options(
     **more: Any,
 ) -> Connection:
     """Apply the options even if an enqueue has used the connection, where SQLAlchemy would ignore them."""
+    session.relet_begin_listeners.before_statement()
     if not execution_options or session.get_bind(**bind_arguments or {}) is not session.relet_connection:
         return usual(session, bind_arguments, execution_options, **more)
     options = dict(execution_options)
@@ -113,8 +117,9 @@ def _connection_with_options(
 
 
 def _close(session: Any, error: BaseException | None) -> None:
-    """Close the session. Its rows are kept, but options such as a schema map end, as in a plain session."""
+    """Close the session. Its rows are kept, but a schema map and a tenant end, as in a plain session."""
     session.relet_close(error)
+    session.relet_begin_listeners.on_close()
     if session.relet_connection.get_execution_options() != session.relet_options:
         session.flush()
         replace_execution_options(session.relet_connection, session.relet_options)

@@ -20,6 +20,7 @@ from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, OUTBOX_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
+from relet.store.external_tx.sqlalchemy_sessions import connection_for_enqueue
 from relet.store.external_tx.sqlalchemy_writes import own_statement
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
@@ -42,12 +43,12 @@ def adapt(
     session = source() if isinstance(source, scoped_session) else source
     default = None
     with suppress(UnboundExecutionError):
-        default = SqlalchemyConnection(session.connection(), session)
+        default = SqlalchemyConnection(connection_for_enqueue(session), session)
     binds = binds_of(session)
     if default is not None and (not binds or (default.is_engine(engine) and is_store(default))):
         return default
     candidates = (
-        SqlalchemyConnection(session.connection(bind_arguments={"bind": bind}), session)
+        SqlalchemyConnection(connection_for_enqueue(session, bind), session)
         for bind in binds
         if _ENGINES.get(bind.dialect.name) == engine
     )
