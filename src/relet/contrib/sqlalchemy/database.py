@@ -46,8 +46,9 @@ from relet.store.external_tx.application import (
     is_lasting_sqlite_error,
 )
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
+from relet.store.external_tx.sqlalchemy import connection_for_enqueue
 from relet.store.external_tx.sqlalchemy_discarded_jobs import watch_sessions
-from relet.store.external_tx.sqlalchemy_sessions import blocking, connection_for_enqueue, is_async
+from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async
 from relet.store.external_tx.transactions import kind_of
 
 if TYPE_CHECKING:

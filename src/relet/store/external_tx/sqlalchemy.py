@@ -20,13 +20,18 @@ from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, OUTBOX_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
-from relet.store.external_tx.sqlalchemy_sessions import connection_for_enqueue
 from relet.store.external_tx.sqlalchemy_writes import own_statement
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
 _PENDING = "relet_after_commit"
 """The key in `Session.info` of the statements that run after the session's commit."""
 _text = cache(own_statement)
+
+
+def connection_for_enqueue(session: Session, bind: Any = None) -> Connection:
+    """Return a session's connection. In an atomic task, this does not count as one of the task's own statements."""
+    connect = getattr(session, "relet_connection_for_enqueue", session.connection)
+    return connect() if bind is None else connect(bind_arguments={"bind": bind})
 
 
 def adapt(

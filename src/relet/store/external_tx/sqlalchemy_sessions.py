@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from sqlalchemy import Connection, Engine
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 
 from relet.store.external_tx.transactions import kind_of
@@ -27,12 +26,6 @@ def is_autobegun(session: Session) -> bool:
     """Return whether the session is in a transaction that no `begin()` or `begin_nested()` has asked for."""
     transaction = session.get_nested_transaction() or session.get_transaction()
     return transaction is not None and transaction.origin is SessionTransactionOrigin.AUTOBEGIN
-
-
-def connection_for_enqueue(session: Session, bind: Engine | Connection | None = None) -> Connection:
-    """Return a session's connection. In an atomic task, this does not count as one of the task's own statements."""
-    connect = getattr(session, "relet_connection_for_enqueue", session.connection)
-    return connect() if bind is None else connect(bind_arguments={"bind": bind})
 
 
 def flask_session_class() -> type[Session] | None:
