@@ -21,7 +21,8 @@ def describe(self, text):
 
 
 @pytest.mark.parametrize(
-    ("schema", "worker"), [(38, "relet"), (47, "relet"), pytest.param(47, "celery", marks=pytest.mark.smoke)]
+    ("schema", "worker"),
+    [(38, "relet"), (43, "relet"), (43, "celery"), (47, "relet"), pytest.param(47, "celery", marks=pytest.mark.smoke)],
 )
 def test_earlier_worker_runs_the_jobs_of_this_version(tmp_path, schema, worker):
     before = sources_of(RELEASES[schema])
@@ -36,4 +37,5 @@ def test_earlier_worker_runs_the_jobs_of_this_version(tmp_path, schema, worker):
             canvas = chord([tasks.flaky.s(2), tasks.add.s(1, y=2) | tasks.add.s(3)])(tasks.total.s())
 
             assert file.startswith(str(before))
-            assert (plain, concealed[-1], value(canvas)) == (["text", [None] * 6, None], "(hidden)", 8)
+            argsrepr = "()" if schema >= 47 else None  # Workers restore this header since 0.5.0.
+            assert (plain, concealed[-1], value(canvas)) == (["text", [None] * 6, argsrepr], "(hidden)", 8)

@@ -45,9 +45,12 @@ def test_another_store_gives_the_same_due_time_another_id(store: Store, bed: Bed
     production = fired_ids(store)
 
     bed.restore()
+    origin = store.insights.origin()
     bed.rows("update relet.origin set name = 'staging'")
+    staging = fired_ids(store)
+    bed.rows(f"update relet.origin set name = '{origin}'")  # Later tests use the same database.
 
-    assert fired_ids(store) not in ([], production)
+    assert staging not in ([], production)
 
 
 def test_backfill_of_a_due_time_is_new_work(store: Store, bed: Bed):

@@ -375,7 +375,7 @@ class Oracle:
 
         Dead letters are kept, and the store chooses the order.
         """
-        needed = {after.parent_id for job in self.jobs.values() if not job.finished for after in job.new.after}
+        needed = {parent for job in self.jobs.values() if not job.finished for parent in self._needed_parents(job)}
         batches = {parent.hex() for parent in needed}
         needed |= {job.new.id for job in self.jobs.values() if job.new.options.batch in batches}
         finished = (job for job in self.jobs.values() if job.finished and job.new.id not in needed)
@@ -388,6 +388,11 @@ class Oracle:
         }
         self.forgotten += len(gone)
         return min(len(old), limit)
+
+    def _needed_parents(self, job: Job) -> list[bytes]:
+        """Return a job's parents, except for an earlier job with its unique key, which it only had to wait for."""
+        same_key = {other.new.id for other in self.jobs.values() if job.key is not None and other.key == job.key}
+        return [after.parent_id for after in job.new.after if after.parent_id not in same_key]
 
     def forget_batches(self, older_us: int, gone: set[bytes]) -> None:
         """Check and apply the store's pruning of old finished batches. A batch that a job waits for must be kept."""
