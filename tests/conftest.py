@@ -16,7 +16,8 @@ from relet.store.sqlite.library import LIBRARIES
 from tests.support import warm
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
 from tests.support.postgres_session import OUTSIDE_URL, Session, session_databases
-from tests.support.programs import missing_program, require_etcd
+from tests.support.programs import missing_program, require_etcd, require_program
+from tests.support.rabbitmq import RABBITMQ_PROGRAMS, RabbitServer
 from tests.support.reused_database import ReusedDatabase
 from tests.support.sqlite import put_database
 from tests.support.tiers import SCALE, assign_levels
@@ -94,6 +95,15 @@ def warm_parent() -> None:
 def etcd() -> str:
     """The path of the etcd program, for system tests."""
     return require_etcd()
+
+
+@pytest.fixture(scope="session")
+def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitServer]:
+    """A RabbitMQ server, for system tests. Its `new_url()` gives a test a virtual host of its own."""
+    for program in RABBITMQ_PROGRAMS:
+        require_program(program)
+    with RabbitServer(tmp_path_factory.mktemp("rabbitmq")) as server:
+        yield server
 
 
 @pytest.fixture(scope="session")
