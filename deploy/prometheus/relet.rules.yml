@@ -1,13 +1,14 @@
-# Alerts for a cluster of Relet workers. Load them with `rule_files:` in prometheus.yml, and adjust the durations.
+# Alerts for Relet. Load them with `rule_files:` in prometheus.yml, and adjust the durations.
 #
-# Each `relet web` reports the metrics of the whole cluster. The rules therefore take the `max` across servers, never
+# The labels `job` and `namespace` identify a store, and each alert carries those of them that the store has.
+# Each `relet web` reports the metrics of its whole store. The rules therefore take the `max` across servers, never
 # the sum. Counters of rare events are compared with their recent minimum instead of using `increase`. A failover can
 # set a counter back by one, and `increase` would treat that as a restart from zero.
 groups:
   - name: relet
     rules:
       - alert: ReletNotHealthy
-        expr: min(relet_healthy) == 0
+        expr: min by (job, namespace) (relet_healthy) == 0
         for: 5m
         labels: {severity: info}
         annotations:
@@ -15,7 +16,7 @@ groups:
           description: "Run relet health to see which ones and why."
 
       - alert: ReletNoWorker
-        expr: max(relet_workers{state="live"}) == 0
+        expr: max by (job, namespace) (relet_workers{state="live"}) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -23,15 +24,23 @@ groups:
           description: "Check relet workers ls. Start a worker with relet worker."
 
       - alert: ReletNotScraped
-        expr: absent(relet_build_info)
+        # A store is expected for a day after its last scrape, and for longer while Prometheus still tries its target.
+        expr: |
+          (
+            max by (job, namespace) (max_over_time(relet_build_info[1d]))
+              or max by (job, namespace) (ALERTS{alertname="ReletNotScraped"} and on (job, namespace) up == 0)
+          ) unless max by (job, namespace) (relet_build_info)
+          or absent_over_time(relet_build_info[1d])
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus receives no Relet metrics.
+          summary: Prometheus receives no metrics from a Relet store.
           description: "Check that relet web is running and that Prometheus scrapes its /metrics."
 
       - alert: ReletJobsWait
-        expr: max by (queue) (relet_queue_oldest_seconds) > 600 and on (queue) max by (queue) (relet_queue_paused) == 0
+        expr: |
+          max by (job, namespace, queue) (relet_queue_oldest_seconds) > 600
+            and max by (job, namespace, queue) (relet_queue_paused) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -39,7 +48,7 @@ groups:
           description: "Run relet status to see whether a worker serves the queue."
 
       - alert: ReletWorkIsLate
-        expr: max by (kind, subject) (relet_problem{severity="warning", kind=~"backlog|long_run|schedule_overdue"})
+        expr: max by (job, namespace, kind, subject) (relet_problem{severity="warning", kind=~"backlog|long_run|schedule_overdue"})
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -47,7 +56,7 @@ groups:
           description: "Run relet status to see what holds them."
 
       - alert: ReletJobsExpire
-        expr: max by (subject) (relet_problem{severity="warning", kind="jobs_failing", subject=~".+/expired"})
+        expr: max by (job, namespace, subject) (relet_problem{severity="warning", kind="jobs_failing", subject=~".+/expired"})
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -55,7 +64,7 @@ groups:
           description: "Run relet status. Start more workers, or raise the task's priority."
 
       - alert: ReletJobsFail
-        expr: max by (subject) (relet_problem{severity="warning", kind="jobs_failing", subject!~".+/expired"})
+        expr: max by (job, namespace, subject) (relet_problem{severity="warning", kind="jobs_failing", subject!~".+/expired"})
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -64,8 +73,8 @@ groups:
 
       - alert: ReletRunsFail
         expr: |
-          sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"failed|dead"}[10m])))
-            / sum by (queue) (max by (queue, task, outcome) (rate(relet_jobs_total{outcome=~"succeeded|failed|dead"}[10m]))) > 0.05
+          sum by (job, namespace, queue) (max by (job, namespace, queue, task, outcome) (rate(relet_jobs_total{outcome=~"failed|dead"}[10m])))
+            / sum by (job, namespace, queue) (max by (job, namespace, queue, task, outcome) (rate(relet_jobs_total{outcome=~"succeeded|failed|dead"}[10m]))) > 0.05
         for: 10m
         labels: {severity: info}
         annotations:
@@ -73,7 +82,7 @@ groups:
           description: "Run relet dead stats and relet jobs ls --queue {{ $labels.queue }}."
 
       - alert: ReletDeadLetters
-        expr: max by (queue) (relet_dead_jobs) > 0
+        expr: max by (job, namespace, queue) (relet_dead_jobs) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -81,21 +90,21 @@ groups:
           description: "Run relet dead ls --queue {{ $labels.queue }}."
 
       - alert: ReletWorkersDie
-        expr: max(relet_reclaims_total - min_over_time(relet_reclaims_total[15m])) > 3
+        expr: max by (job, namespace) (relet_reclaims_total - min_over_time(relet_reclaims_total[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanize }} workers died in the last 15 minutes."
           description: "Their jobs were requeued. Check for memory exhaustion, host failures, or a job that crashes them."
 
       - alert: ReletLeasesLost
-        expr: max(relet_leases_lost_total - min_over_time(relet_leases_lost_total[15m])) > 0
+        expr: max by (job, namespace) (relet_leases_lost_total - min_over_time(relet_leases_lost_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: A worker could not renew its lease in time.
           description: "The store was unreachable or slow, or the host froze. Jobs may have run twice. Late results are refused."
 
       - alert: ReletBreakerOpen
-        expr: max by (name) (relet_breaker_state) == 2
+        expr: max by (job, namespace, name) (relet_breaker_state) == 2
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -103,7 +112,7 @@ groups:
           description: "Run relet breakers ls to see why."
 
       - alert: ReletScheduleDisabled
-        expr: max by (schedule) (relet_schedule_disabled) == 1
+        expr: max by (job, namespace, schedule) (relet_schedule_disabled) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -111,7 +120,9 @@ groups:
           description: "Run relet why {{ $labels.schedule }}."
 
       - alert: ReletScheduleFails
-        expr: max by (schedule) (relet_schedule_failures) > 0 unless max by (schedule) (relet_schedule_disabled) == 1
+        expr: |
+          max by (job, namespace, schedule) (relet_schedule_failures) > 0
+            unless max by (job, namespace, schedule) (relet_schedule_disabled) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -119,7 +130,7 @@ groups:
           description: "Run relet status to see the error."
 
       - alert: ReletScheduleOverdue
-        expr: max by (schedule) (relet_schedule_overdue_seconds) > 60
+        expr: max by (job, namespace, schedule) (relet_schedule_overdue_seconds) > 60
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -127,7 +138,7 @@ groups:
           description: "Run relet why {{ $labels.schedule }}."
 
       - alert: ReletLinesBlocked
-        expr: max(relet_lines_blocked) > 0
+        expr: max by (job, namespace) (relet_lines_blocked) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -135,7 +146,7 @@ groups:
           description: "Run relet lines ls --blocked, and then retry or skip those jobs."
 
       - alert: ReletUndoFailed
-        expr: max(relet_undos_failed) > 0
+        expr: max by (job, namespace) (relet_undos_failed) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -143,7 +154,7 @@ groups:
           description: "Run relet status to find the undo job, and retry it."
 
       - alert: ReletFlowsHeld
-        expr: max(relet_flows_held) > 0
+        expr: max by (job, namespace) (relet_flows_held) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -151,7 +162,7 @@ groups:
           description: "Run relet status to find them, and then retry or undo them."
 
       - alert: ReletCriticalProblem
-        expr: max by (kind, subject) (relet_problem{severity="critical", kind!~"no_worker|undo_failed|schedule_overdue"})
+        expr: max by (job, namespace, kind, subject) (relet_problem{severity="critical", kind!~"no_worker|undo_failed|schedule_overdue"})
         for: 5m
         labels: {severity: critical}
         annotations:
