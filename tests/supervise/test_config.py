@@ -14,7 +14,7 @@ from relet.errors import SettingsError
 from relet.runtime.clock import jitter
 from relet.settings import Settings
 from relet.settings.table import BY_NAME
-from relet.supervise.config import KEYS, programs
+from relet.supervise.config import KEYS, longest_stop_us, programs
 from relet.supervise.lifecycle import ProcessState
 from relet.supervise.pm2_import import Imported, toml
 from relet.supervise.program import Program, ProgramKind
@@ -201,6 +201,12 @@ def test_program_can_turn_off_restart_rules_that_it_inherits(tmp_path: Path) -> 
         (program.bounds.hang_us, program.bounds.max_memory_bytes, program.cron_restart) for program in found.values()
     ]
     assert rules == [(60 * MINUTE, 2**30, "0 3 * * *"), (0, 0, "")]
+
+
+def test_grace_of_another_command_is_passed_on_and_extends_its_longest_stop(tmp_path: Path) -> None:
+    found = read(tmp_path, '[up.celery]\ncommand = "celery worker"\nkill_timeout = "1m"\ngrace = "9m"\n')
+    assert found["celery"].env == {"RELET_GRACE": "9m"}
+    assert (found["celery"].kill_timeout_us, longest_stop_us(found["celery"])) == (MINUTE, 10 * MINUTE)
 
 
 def test_port_and_grace_flags_may_be_written_with_an_equals_sign(tmp_path: Path) -> None:

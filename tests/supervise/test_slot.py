@@ -21,6 +21,7 @@ from relet.supervise.lifecycle import (
     Replaced,
     SendOrder,
     Signal,
+    StopCommand,
 )
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
 from relet.supervise.slot import Slot, SlotState
@@ -68,7 +69,11 @@ class SlotDriver:
         return found
 
     def signals(self, number: int) -> list[int]:
-        return [action.signal for action in self.actions if isinstance(action, Signal) and action.number == number]
+        return [
+            action.signal
+            for action in self.actions
+            if isinstance(action, Signal | StopCommand) and action.number == number
+        ]
 
 
 def test_worker_is_online_only_after_reporting_ready() -> None:

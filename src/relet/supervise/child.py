@@ -11,10 +11,14 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from relet.supervise import socket_activation
+from relet.supervise.process_group import members_of, without_descendants
 from relet.supervise.program import Program, ProgramKind
+from relet.work.executors.guard import has_ended, signal_to
+from relet.work.supervised import announcement
 from relet.work.supervised.protocol import VARIABLE, Order
 from relet.work.system.framing import FrameDecoder, frame
 from relet.work.system.server_socket import VARIABLE as LISTENING
@@ -69,8 +73,10 @@ class SlotProcess:
     together with its descendants.
     """
 
-    def __init__(self, program: Program, environ: Mapping[str, str], listening: socket.socket | None = None) -> None:
-        """Start the process.
+    def __init__(
+        self, program: Program, environ: Mapping[str, str], workers_file: Path, listening: socket.socket | None = None
+    ) -> None:
+        """Start the process. If it is not one of Relet's own, its workers announce themselves in `workers_file`.
 
         Raises OSError if the executable or the working directory is missing. Raises ValueError for arguments that
         cannot be passed to a process.
@@ -79,6 +85,11 @@ class SlotProcess:
         self.channel.setblocking(False)
         self.frames = FrameDecoder()
         self._treekill = program.treekill
+        self._workers_file = workers_file
+        self._stopping: set[int] = set()
+        """The processes that may finish their shutdown, even if the command itself has exited."""
+        if not program.reports:
+            environ = {**environ, announcement.VARIABLE: str(workers_file)}
         read_fd, write_fd = os.pipe()
         os.set_blocking(read_fd, False)
         inherited_fds = {VARIABLE: child_end.fileno()} if program.reports else {}
@@ -113,22 +124,53 @@ class SlotProcess:
         with suppress(OSError):
             self.channel.send(frame(order))
 
+    def stop(self, number: int) -> int:
+        """Send the stop signal to a command that is not one of Relet's own. Return the grace of its workers, or 0.
+
+        With `treekill`, the signal goes to the whole process group, because a shell does not pass it on. Only the
+        descendants of a worker are spared, because they run the jobs that it is going to finish.
+        """
+        members = members_of(self.pid)
+        announced = announcement.announced_workers(self._workers_file)
+        workers = {pid: grace_us for pid, grace_us in announced.items() if pid in members}
+        targets = without_descendants(members, workers) if self._treekill else set[int]()
+        self._stopping = targets & workers.keys()
+        if self._stopping:
+            for pid in targets:
+                signal_to(pid, number)
+        else:
+            self.signal(number, to_all=True)
+        # A launcher without a handler dies at once, while the programs that it has started are still shutting down.
+        if self.pid in members and not members[self.pid].catches(number):
+            self._stopping |= {pid for pid in targets if members[pid].catches(number)}
+        return max(workers.values(), default=0)
+
     def signal(self, number: int, *, to_all: bool) -> None:
         """Send a signal to the process. With `to_all`, send it to the whole process group if `treekill` is on.
 
-        The signal cannot reach an unrelated process, because the PID cannot be reused until this process has been
-        reaped.
+        During a stop, it also goes to the programs behind a launcher. It cannot reach an unrelated process, because the
+        PID and the process group cannot be reused until this process has been reaped.
         """
-        with suppress(OSError):
-            (os.killpg if to_all and self._treekill else os.kill)(self.pid, number)
+        signal_to(-self.pid if to_all and self._treekill else self.pid, number)
+        if self._stopping and not to_all:
+            for pid in self._stopping & members_of(self.pid).keys() - {self.pid}:
+                signal_to(pid, number)
+
+    @property
+    def has_lost_launcher(self) -> bool:
+        """Whether the command has exited during a stop. No SIGCHLD may then announce the exit of the rest."""
+        return bool(self._stopping) and has_ended(self.pid)
 
     def reap(self) -> ProcessEnd | None:
         """Reap the process and return how it exited, or None if it is still running.
 
-        With `treekill`, the rest of its process group is killed first.
+        With `treekill`, the rest of its process group is killed first. During a stop, a launcher counts as running for
+        as long as the programs behind it are shutting down.
         """
-        if not _has_ended(self.pid):
+        if not has_ended(self.pid) or (self._stopping and self._stopping & members_of(self.pid).keys()):
             return None
+        with suppress(OSError):
+            self._workers_file.unlink()
         if self._treekill:
             self.signal(signal.SIGKILL, to_all=True)
         _, status = os.waitpid(self.pid, 0)
@@ -147,15 +189,6 @@ def _command(program: Program, environ: Mapping[str, str], listening: socket.soc
     if shutil.which(program.command[0], path=environ.get("PATH")) is None:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
     return (sys.executable, "-S", socket_activation.__file__, str(listening.fileno()), *program.command)
-
-
-def _has_ended(pid: int) -> bool:
-    """Return whether the process has exited, without reaping it if the platform allows that."""
-    if hasattr(os, "waitid"):
-        return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
-    from relet.work.executors.guard import has_ended
-
-    return has_ended(pid)
 
 
 def describe_exit_status(status: int) -> str:

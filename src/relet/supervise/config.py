@@ -254,7 +254,9 @@ class _ProgramBuilder:
         """Validate the section and return its program. Raises UsageError."""
         kind, command = _command(self._name, section)
         for key in section:
-            if key not in KEYS and not (kind is ProgramKind.WORKER and key in BY_NAME):
+            # Any other command may run a worker, such as Celery's, for whose grace the supervisor waits.
+            is_setting = key in BY_NAME if kind is ProgramKind.WORKER else kind is ProgramKind.OTHER and key == "grace"
+            if key not in KEYS and not is_setting:
                 self._reject_unknown_key(key, kind)
         program = Program(
             self._name,
@@ -376,6 +378,13 @@ def _with_relet_defaults(program: Program) -> Program:
     hang_us = program.bounds.hang_us and max(program.bounds.hang_us, settings.hold_lease_us)
     bounds = replace(program.bounds, hang_us=hang_us)
     return replace(program, restarts=restarts, bounds=bounds, kill_timeout_us=kill_us, orphan_timeout_us=orphan_us)
+
+
+def longest_stop_us(program: Program) -> int:
+    """Return how long a stop of the program may take, as far as its configuration shows."""
+    if program.kind is not ProgramKind.OTHER:
+        return program.kill_timeout_us
+    return program.kill_timeout_us + Settings.load(env={**os.environ, **program.env}).grace_us
 
 
 def _flag_value(program: Program, flag: str) -> str | None:

@@ -23,7 +23,7 @@ from relet.runtime.clock import SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
-from relet.supervise.lifecycle import Action, EmitEvent, Launch, ProcessState, Replaced, SendOrder, Signal
+from relet.supervise.lifecycle import Action, EmitEvent, Launch, ProcessState, Replaced, SendOrder, Signal, StopCommand
 from relet.supervise.memory import ProcessUsage, oom_kills, usage
 from relet.supervise.program import EXIT_CONFIG_ERROR, EXIT_UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
@@ -35,6 +35,7 @@ from relet.work.system.host import host_name
 from relet.work.system.server_socket import listen
 
 SAMPLE_US = 5 * SECOND
+EXIT_POLL_US = SECOND // 4
 
 OUT_OF_MEMORY = "out of memory, according to the kernel's OOM kill counter"
 
@@ -181,10 +182,18 @@ class Fleet:
     def next_at(self) -> int:
         """The monotonic time at which `tick` must be called next."""
         times = [at for slot in self._all if (at := slot.next_at) is not None]
-        return min(self._sampled_at + SAMPLE_US, *times) if times else self._sampled_at + SAMPLE_US
+        if self._must_poll_exits:
+            times.append(self.clock.steady() + EXIT_POLL_US)
+        return min([self._sampled_at + SAMPLE_US, *times])
+
+    @property
+    def _must_poll_exits(self) -> bool:
+        return any(child.has_lost_launcher for child in self.children.values())
 
     def tick(self) -> None:
         """Handle due timers, continue a reload, close unused ports and sample the processes' resource usage."""
+        if self._must_poll_exits:
+            self.reap()
         now = self.clock.steady()
         for slot in self._all:
             if slot.next_at is not None and slot.next_at <= now:
@@ -233,6 +242,8 @@ class Fleet:
                 case Signal(number, signal, to_all) if number in self.children:
                     self.unfinished = self.unfinished or signal in (SIGQUIT, SIGKILL)
                     self.children[number].signal(signal, to_all=to_all)
+                case StopCommand(number, signal) if number in self.children:
+                    slot.processes[number].add_grace(self.children[number].stop(signal))
                 case EmitEvent(event, fields):
                     self._emit(event, **fields)
                 case Replaced(error) if self.rolling is not None:
@@ -243,7 +254,9 @@ class Fleet:
     def _launch(self, slot: Slot, number: int) -> None:
         program = slot.processes[number].program
         try:
-            child = SlotProcess(program, _environment(slot, number), self._listening_socket(program))
+            child = SlotProcess(
+                program, _environment(slot, number), self.record.workers_file(number), self._listening_socket(program)
+            )
         except (OSError, ValueError, StoreUnavailable) as error:
             self._on_exit(slot, number, ProcessEnd(NOT_FOUND, _describe_start_failure(program, error)))
             return

@@ -68,6 +68,13 @@ class Signal(NamedTuple):
     to_all: bool
 
 
+class StopCommand(NamedTuple):
+    """The action of sending the stop signal to a command that is not one of Relet's own, and may contain workers."""
+
+    number: int
+    signal: int
+
+
 class EmitEvent(NamedTuple):
     """Tells the supervisor to log an event."""
 
@@ -81,7 +88,7 @@ class Replaced(NamedTuple):
     error: str = ""
 
 
-Action = Launch | SendOrder | Signal | EmitEvent | Replaced
+Action = Launch | SendOrder | Signal | StopCommand | EmitEvent | Replaced
 
 
 class ProcessState(msgspec.Struct):
@@ -103,6 +110,8 @@ class ProcessState(msgspec.Struct):
     """The reason why the supervisor is stopping the process, or empty if it is not."""
     restart_on_exit: bool = False
     """True if a new process must be started in place of this one when it exits."""
+    is_unhealthy: bool = False
+    """True if the process is being stopped because of its health, so that its workers get no grace."""
     stalled_since: int | None = None
     """The time since which the process has been reporting a stalled event loop or thread, or None."""
     oversized_samples: int = 0
@@ -158,8 +167,14 @@ class ProcessState(msgspec.Struct):
             drain_us += self.report.grace_us
         wait_us = (drain_us, min(DUMP_TIMEOUT_US, self.program.kill_timeout_us), SECOND)
         self.due_at = now + wait_us[min(self.stop_stage, 3) - 1]
-        to_all = number == signal.SIGKILL or (self.stop_stage == 1 and self.program.kind is ProgramKind.OTHER)
-        return [Signal(self.number, number, to_all)]
+        if self.stop_stage == 1 and self.program.kind is ProgramKind.OTHER:
+            return [StopCommand(self.number, number)]
+        return [Signal(self.number, number, to_all=number == signal.SIGKILL)]
+
+    def add_grace(self, grace_us: int) -> None:
+        """Postpone the next signal by the grace of the workers that `StopCommand` has found, unless haste is needed."""
+        if self.stop_stage == 1 and self.due_at is not None and not self.is_unhealthy:
+            self.due_at += grace_us
 
     def drain_then_kill(self, reason: str, now: int, timeout_us: int, stop_stage: int) -> list[Action]:
         """Give an unhealthy worker `timeout_us` to finish its jobs, and then kill it. `stop_stage` selects the signal.
@@ -169,6 +184,7 @@ class ProcessState(msgspec.Struct):
         worker after another.
         """
         self.reason = reason
+        self.is_unhealthy = True
         if not self.program.reports:
             return self.stop(reason, now)
         self.stop_stage, self.due_at = stop_stage, now + timeout_us

@@ -118,11 +118,15 @@ class Program(msgspec.Struct, frozen=True):
     bounds: Bounds = Bounds()
     scaling: Scaling = Scaling()
     stop_signal: signal.Signals = signal.SIGTERM
-    """The signal that stops a program other than a Relet worker or web server."""
+    """The signal that stops a program other than a Relet worker or web server.
+
+    It goes to all processes of the program, except those that a worker has started for its jobs.
+    """
     kill_timeout_us: int = 30 * SECOND
     """The time from the stop signal to SIGKILL.
 
-    A worker gets its `grace` in addition, and logs its stack traces before it is killed.
+    A worker gets its `grace` in addition, also if it is Celery's or runs behind a shell. `relet worker` logs its stack
+    traces before it is killed.
     """
     drain_timeout_us: int = 0
     """How long a replaced worker may take to finish its running jobs; 0 means no limit."""
@@ -134,7 +138,7 @@ class Program(msgspec.Struct, frozen=True):
     reload_parallel: int = 1
     """How many processes a reload replaces at a time, after the first new one is ready."""
     treekill: bool = True
-    """Whether killing a process also kills its descendants."""
+    """Whether stopping or killing a process also signals its descendants."""
     cron_restart: str = ""
     """A five-field cron expression (UTC) for reloading the program, one process at a time. It also starts a program that has
     ended for good (`autorestart = false`)."""

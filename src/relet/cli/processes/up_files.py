@@ -81,7 +81,7 @@ def configure_systemd(parser: Parser) -> None:
 
 
 def run_systemd(args: Namespace, out: Output) -> None:
-    from relet.supervise.config import programs
+    from relet.supervise.config import longest_stop_us, programs
     from relet.supervise.systemd import Service, node_unit, unit
 
     folder = project_dir(Path.cwd()).resolve()
@@ -101,7 +101,7 @@ def run_systemd(args: Namespace, out: Output) -> None:
     if args.node:
         lines = node_unit(Service([*relet, "cluster", "node"], folder, extra_folders, 0, args.user))
     else:
-        stop_us = max((program.kill_timeout_us for program in programs(folder)), default=0)
+        stop_us = max(map(longest_stop_us, programs(folder)), default=0)
         flags = [*(["--folder", str(state_dir.resolve())] if args.folder else []), *(["--no-node"] if node else [])]
         lines = unit(
             Service([*relet, "up", *flags], folder, extra_folders, stop_us, args.user, node and f"{node}.service")

@@ -129,6 +129,7 @@ def run(args: Namespace, out: Output) -> int:
         return run_reloading([word for word in args.command_line if word != "--reload"], out)
     from relet.cli.lookup import find_app
     from relet.work.burst import Burst
+    from relet.work.supervised.announcement import announce_worker
 
     enable_stack_dumps()
     supervision = _connect_to_supervisor()
@@ -138,6 +139,7 @@ def run(args: Namespace, out: Output) -> int:
     _await_store(found.app, patience_us, out)
     if found.app._adapter is not None:
         found.app.settings = found.app._adapter.prepare_worker(found.app.settings)
+    announce_worker(found.app.settings.grace_us)
     burst = Burst(patience_us) if args.burst else None
     status = _run_worker(found.app, f"{found.import_path} ({found.rule})", supervision, burst, out)
     if supervision.supervisor_client is not None:

@@ -6,6 +6,7 @@ from typing import Any
 
 from relet.introspection.celery import drop_connections, signals, testing_worker
 from relet.logs import get_logger
+from relet.work.supervised.announcement import announce_worker
 
 
 class OwnWorkers:
@@ -28,6 +29,7 @@ class OwnWorkers:
 
     def _on_worker_ready(self, sender: Any, **_details: object) -> None:
         if self._is_own(sender) and not self.is_testing:
+            announce_worker(self._celery.relet_adapter.bridge.app.settings.grace_us)
             get_logger("relet.celery").warning(
                 "this is Celery's worker, which only drains broker_url. New tasks go to Relet, and need `relet worker`"
             )

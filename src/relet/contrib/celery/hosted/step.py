@@ -19,6 +19,7 @@ from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
+from relet.work.supervised.announcement import announce_worker
 from relet.work.system.fork_safety import at_fork
 from relet.work.worker import Worker
 
@@ -131,6 +132,7 @@ class ReletStep(bootsteps.StartStopStep):
         weights = {name: app.settings.queues.get(name, 1) for name in sorted(queues)}
         worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
         worker.start_room = self.gate and self.gate.room
+        announce_worker(worker.settings.grace_us)
         worker.start()
         self._current = worker
         self._workers = [*(each for each in self._workers if not each.wait(0)), worker]

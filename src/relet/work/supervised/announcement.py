@@ -1,0 +1,28 @@
+"""Let a worker that runs inside any other command tell the supervisor that it is a worker.
+
+Examples are Celery's own worker, and `relet worker` behind a shell. The supervisor then leaves the worker's child
+processes to it, and waits for its grace. The message goes through a file, because launchers close inherited sockets.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+VARIABLE = "RELET_WORKERS_FILE"
+"""The environment variable that names the file in which the workers of one supervised command list themselves."""
+
+
+def announce_worker(grace_us: int) -> None:
+    """Tell the supervisor, if there is one, that this process needs up to `grace_us` to finish its jobs."""
+    if path := os.environ.get(VARIABLE):
+        with suppress(OSError), Path(path).open("a") as file:
+            file.write(f"{os.getpid()} {grace_us}\n")
+
+
+def announced_workers(file: Path) -> dict[int, int]:
+    """Return the grace of each worker that has announced itself, by PID. Some may have exited since."""
+    with suppress(OSError, ValueError):
+        return {int(pid): int(grace_us) for pid, grace_us in map(str.split, file.read_text().splitlines())}
+    return {}
