@@ -43,6 +43,8 @@ class Load(msgspec.Struct, frozen=True):
     """The mean duration of a run, or 0 if it is not known yet."""
     oldest_us: int
     """The time for which the oldest ready job has been waiting."""
+    has_due_work: bool = False
+    """Whether a delayed job, a schedule or a flow is due. Only a worker can make such work ready."""
 
     def processes(self, slots: int, current: int, within_us: int = WITHIN_US) -> int:
         """Return the number of worker processes needed to start all ready jobs within `within_us`.
@@ -51,7 +53,7 @@ class Load(msgspec.Struct, frozen=True):
         if the needed number differs from it by less than `MARGIN`.
         """
         if not (self.ready or self.running):
-            return 0
+            return int(self.has_due_work)
         share = min(1.0, self.run_us / within_us) if self.run_us and within_us else 1.0
         late = bool(self.ready) and self.oldest_us > within_us
         wanted = (self.running + max(self.ready * share, late)) / slots
@@ -66,15 +68,17 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
     queues: list[QueueRow]
     runs: list[RunStatsTotal]
     workers: list[WorkerInfo]
+    due_queues: Collection[str] = ()
 
     @classmethod
     def of(cls, store: Store) -> DemandSnapshot:
-        """Read the queues, live workers and recent run statistics from the store, in three queries of limited size."""
+        """Read the queues, live workers and recent run statistics from the store, in a few queries of limited size."""
         insights = store.insights
         now = store.now()
         workers = [WorkerInfo.of(row) for row in insights.sessions()]
         live = [worker for worker in workers if worker.state == "live"]
-        return cls(now, insights.queues(), insights.run_stats_totals(now - RUN_TIME_WINDOW_US), live)
+        runs = insights.run_stats_totals(now - RUN_TIME_WINDOW_US)
+        return cls(now, insights.queues(), runs, live, insights.due_queues())
 
     def load(self, queues: Collection[str] = ()) -> Load:
         """Return the load of these queues, by default of all queues.
@@ -90,7 +94,9 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         if any(worker.held > worker.slots for worker in self.workers):  # The jobs of a chunk share one slot.
             serving = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
             running = min(running, sum(min(worker.held, worker.slots) for worker in serving))
-        return Load(ready, running, _mean_us(runs), max(0, self.now - oldest))
+        blocked = {row.name for row in rows if not _startable(row._replace(ready=1))}
+        has_due_work = any(run_conditions.serves(queues, name) and name not in blocked for name in self.due_queues)
+        return Load(ready, running, _mean_us(runs), max(0, self.now - oldest), has_due_work)
 
     def hint(self, queue: str = "", within_us: int = WITHIN_US, slots: int = 0) -> ScaleHint:
         """Return the number of workers needed for one queue, or for all queues together.
@@ -111,6 +117,7 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
             running=load.running,
             oldest_seconds=load.oldest_us / SECOND,
             run_seconds=load.run_us / SECOND,
+            has_due_work=load.has_due_work,
         )
 
     def hints(self) -> Iterator[ScaleHint]:
@@ -118,8 +125,10 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         runs: dict[str, list[RunStatsTotal]] = {}
         for run in self.runs:
             runs.setdefault(run.queue, []).append(run)
-        for row in self.queues:
-            yield replace(self, queues=[row], runs=runs.get(row.name, [])).hint(row.name)
+        rows = {name: QueueRow(name) for name in self.due_queues} | {row.name: row for row in self.queues}
+        for name, row in sorted(rows.items()):
+            due = [name] if name in self.due_queues else []
+            yield replace(self, queues=[row], runs=runs.get(name, []), due_queues=due).hint(name)
 
     def group_size(self, queues: Collection[str], slots: int, workers: int, within_us: int) -> int:
         """Return how many processes an autoscaled group of workers should have. `workers` is its current size.

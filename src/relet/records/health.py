@@ -92,6 +92,8 @@ class ScaleHint(Record, frozen=True):
     """The time for which the oldest ready job has been waiting."""
     run_seconds: float
     """The mean duration of recent runs, or 0 if none has finished."""
+    has_due_work: bool = False
+    """Whether a delayed job, a retry, a schedule or a flow is due. Only a worker can make it ready, so one is wanted."""
 
 
 class Span(Record, frozen=True):

@@ -20,7 +20,7 @@ STATEMENTS = {
     for file in ("control.sql", "dead.sql", "insights.sql", "metrics.sql", "breakers.sql", "costs.sql", "budgets.sql")
     for name in parse(SQL.joinpath(file).read_text())
     if name in LOADED
-} | {name: LOADED[name] for name in ("schedule_row", *RETENTION.split())}
+} | {name: LOADED[name] for name in ("schedule_row", "due_queues", *RETENTION.split())}
 
 FEATURE_TABLES = (
     "flow batch order_line order_arrival schedule breaker gate limit_rule"
@@ -70,6 +70,7 @@ ALLOWED_SCANS = {
     "dead_unresolved": {"relet_dead"},
     "dead_stats": {"relet_dead"},
     "dead_failures": {"relet_dead"},
+    "due_queues": {"b", "h", "q", "e", "n"},  # The last two are scans of partial indexes.
     "health_facts": {"relet_dead", "w", "u", "q"},
 }
 

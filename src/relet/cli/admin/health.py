@@ -151,6 +151,7 @@ def run_scale(host: CommandHost, args: Namespace, out: Output) -> None:
         ("wanted", f"{plural(hint.wanted, 'worker')} of {plural(hint.slots, 'slot')}"),
         ("current", hint.workers),
         ("ready", f"{hint.ready:,}" + (f", the oldest for {format_us(waited_us)}" if hint.ready else "")),
+        ("due", "delayed work that only a worker can make ready" if hint.has_due_work else ""),
         ("running", f"{hint.running:,}" + (f"; a run takes {format_us(run_us)}" if run_us else "")),
     ]
     out.record(hint, lambda: out.key_values(facts))

@@ -295,6 +295,13 @@ class Insights(
         """
         ...
 
+    def due_queues(self, cap: int = 10_000) -> set[str]:
+        """Return the queues with work that is due, but that only a worker can make ready.
+
+        Examples are a delayed job, a schedule, a flow whose event has come, and a job whose rate limit has room again.
+        """
+        ...
+
     def counts(self, cap: int = 100_000) -> dict[State, int]:
         """Count the jobs in each state, up to a maximum of `cap` per state.
 
