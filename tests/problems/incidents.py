@@ -14,6 +14,8 @@ from relet.job.job import NewJob, Options
 from relet.maintain.alert_round import AlertRound
 from relet.maintain.schedules import FireSchedules
 from relet.operations.problems.kinds import Kind
+from relet.operations.tokens import hash_of, make_token
+from relet.operations.visitor import Role
 from relet.records.status import ProblemInfo
 from relet.rules.limits.breaker import BreakerRule
 from relet.rules.monitoring.health import HealthTally, Rules
@@ -338,6 +340,14 @@ def key_of_limit_is_paused(shop: Shop) -> Repair:
 def customer_is_paused(shop: Shop) -> Repair:
     shop.app.customers.hold("globex")
     return lambda: shop.app.customers.resume("globex")
+
+
+@causes(Kind.TOKEN_EXPIRING)
+def token_in_use_nears_its_end(shop: Shop) -> Repair:
+    token = make_token(shop.store, "prometheus", Role.VIEWER, "ann", lasts_us=15 * DAY)
+    shop.advance(2 * DAY)
+    shop.store.find_token(hash_of(token.text))
+    return lambda: shop.store.revoke_token(token.id, "ann")
 
 
 @causes(Kind.LONG_RUN)

@@ -20,6 +20,7 @@ from relet.operations.problems import (
     runs,
     schedules,
     store,
+    tokens,
     workers,
 )
 from relet.operations.problems.kinds import Kind, Problem, Problems
@@ -61,6 +62,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     outbox.stalled_outbox,
     deliveries.webhook_problems,
     deliveries.failing_alerts,
+    tokens.expiring_tokens,
     store.node_problems,
     store.jobs_left_behind,
 )
