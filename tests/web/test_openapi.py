@@ -6,12 +6,16 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
+from starlette.applications import Starlette
+from starlette.routing import Mount
+from starlette.testclient import TestClient
 
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import make_token
 from relet.operations.visitor import Role
 from relet.web.openapi import describe
-from relet.web.site import make_site
+from relet.web.remote.operations import TURNS
+from relet.web.site import _encoded_description, make_site
 from tests.web.conftest import make_app
 
 PARTS = 4
@@ -41,6 +45,18 @@ def test_every_endpoint_is_in_openapi_document_with_description():
 
 
 @pytest.mark.slow
+def test_served_document_is_built_once_and_names_the_path_of_each_mount(tmp_path: Path):
+    with make_app(f"sqlite:///{tmp_path}/jobs.db") as app:
+        site = app.dashboard()
+        client = TestClient(Starlette(routes=[Mount("/a", site), Mount("/b", site)]))
+        assert client.get("/a/api/v1/openapi.json").json() == json.loads(
+            json.dumps(describe((*OPERATIONS, *TURNS), "/a"))
+        )
+
+        assert client.get("/b/api/v1/openapi.json").json()["servers"] == [{"url": "/b/api/v1"}]
+        assert _encoded_description.cache_info().misses == 1
+
+
 def test_openapi_objects_without_declared_properties_allow_additional_properties():
     objects: list[dict[str, Any]] = []
     json.loads(json.dumps(describe(OPERATIONS)), object_hook=lambda node: objects.append(node) or node)

@@ -46,7 +46,7 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
                 "version": __version__,
                 "description": "Background jobs under a lease: inspect, enqueue and manage.",
             },
-            "servers": [{"url": server + ROOT}],
+            "servers": servers_at(server),
             "security": [{"token": []}],
             "tags": [{"name": noun} for noun in dict.fromkeys(operation.noun for operation in operations)],
             "paths": paths,
@@ -58,6 +58,11 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
     )
     _open_free_form_objects(document)
     return document
+
+
+def servers_at(root_path: str) -> list[dict[str, str]]:
+    """Return the document's field `servers` for a site that is mounted at this path."""
+    return [{"url": root_path + ROOT}]
 
 
 def _open_free_form_objects(node: Any) -> None:

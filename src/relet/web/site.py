@@ -9,15 +9,16 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Collection
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
+import msgspec
 from python_multipart.exceptions import FormParserError
 from starlette.applications import Starlette
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import JSONResponse, Response
+from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from relet.app import App
@@ -33,7 +34,7 @@ from relet.web.auth import Auth, Identify
 from relet.web.compress import CompressMiddleware
 from relet.web.events import EventStreams
 from relet.web.middleware import ERROR_HANDLED, GuardMiddleware
-from relet.web.openapi import describe
+from relet.web.openapi import describe, servers_at
 from relet.web.pages import routes as pages
 from relet.web.pages.layout import error_page, is_page
 from relet.web.probes import Probes
@@ -99,9 +100,18 @@ def make_site(
     return Site(guarded, pool, auth, probes, inner.routes)
 
 
+@cache
+def _encoded_description() -> dict[str, msgspec.Raw]:
+    return {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in describe((*OPERATIONS, *TURNS)).items()}
+
+
 def _routes(pool: RequestPool, auth: Auth, probes: Probes, emit: Emitter) -> list[BaseRoute]:
     async def openapi_document(request: Request) -> Response:
-        return JSONResponse(describe((*OPERATIONS, *TURNS), request.scope.get("root_path", "")))
+        # Anybody may request this, so it is encoded once. A proxy's header can choose the root path, so that is no key.
+        servers = servers_at(request.scope.get("root_path", ""))
+        return Response(
+            msgspec.json.encode(_encoded_description() | {"servers": servers}), media_type="application/json"
+        )
 
     return [
         *probes.routes(),
