@@ -38,6 +38,11 @@ def test_url_secrets_are_passed_to_libpq_but_not_displayed():
     assert "schema" not in given
 
 
+def test_refusal_of_a_url_names_the_options_of_other_clients():
+    with pytest.raises(SettingsError, match=r"does not have: connection_limit, supa\.$"):
+        Address.parse("postgresql://h/db?sslmode=require&supa=base-pooler.x&pgbouncer=true&connection_limit=1")
+
+
 def test_invalid_url_is_rejected_without_leaking_password():
     with pytest.raises(SettingsError) as refused:
         Address.parse("postgresql://ann:s3cret@h/db?sslmode=require&passwrd=s3cret")

@@ -120,9 +120,12 @@ class Address(msgspec.Struct, frozen=True):
         try:
             options = conninfo_to_dict(_join_url(parts._replace(query=rest)))
         except ProgrammingError as error:
+            unknown = ", ".join(sorted(query.keys() - _known_options()))
+            advice = (
+                f"Correct or remove the options that it does not have: {unknown}." if unknown else "Check its syntax."
+            )
             raise SettingsError(
-                f"Store URL {shown} was rejected by libpq, PostgreSQL's client library. "
-                "Check its syntax and the names of its options."
+                f"Store URL {shown} was rejected by libpq, PostgreSQL's client library. {advice}"
             ) from error
         with_defaults = {**_DEFAULTS, **{key: str(value) for key, value in options.items() if value is not None}}
         return cls(
@@ -162,13 +165,17 @@ def _without_secrets(url: str) -> str:
     credentials, at, hosts = parts.netloc.rpartition("@")
     user = credentials.partition(":")[0]
     # Hide the values of unknown options, because one may be a misspelled `password`.
-    known = {*_RELET_OPTIONS, *(option.keyword.decode() for option in Conninfo.get_defaults())}
+    known = _known_options()
     query = [
         (key, value if key in known else "...")
         for key, value in parse_qsl(parts.query, keep_blank_values=True)
         if key not in _SECRET_OPTIONS
     ]
     return _join_url(parts._replace(netloc=f"{user}{at}{hosts}", query=urlencode(query)))
+
+
+def _known_options() -> set[str]:
+    return {*_RELET_OPTIONS, *(option.keyword.decode() for option in Conninfo.get_defaults())}
 
 
 def _join_url(parts: SplitResult) -> str:
