@@ -12,6 +12,7 @@ from starlette.testclient import TestClient
 from starlette.types import Message
 
 from relet import App
+from relet.errors import PayloadError
 from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.support.waiting import until
@@ -436,6 +437,19 @@ def test_oversized_arguments_are_refused_before_they_are_parsed(app: App, open_s
 
     padded = '{"task": "mail.send", "args": {"to":' + " " * 3000 + '"' + r"\u003c" * 900 + '"}}'
     assert open_site.post(f"{API}/jobs", content=padded, headers={"content-type": "application/json"}).is_success
+
+
+@pytest.mark.parametrize("task", ["mail.send", "task.of.another.service"])
+def test_tags_of_a_new_job_are_limited_by_max_payload(app: App, open_site: TestClient, task: str):
+    tags = {f"tag-{number}": "x" * 50 for number in range(30)}
+    stored = app.enqueue_by_name(task, {"to": "ann"}, tags=tags)
+
+    app.settings = app.settings.override({"max_payload": "1K"})
+    with pytest.raises(PayloadError, match=r"The tags of task .* and the limit is 1,024"):
+        app.enqueue_by_name(task, {"to": "ann"}, tags=tags)
+    refused = open_site.post(f"{API}/jobs", json={"task": "mail.send", "args": {"to": "ann"}, "tags": tags})
+    assert "The tags of task" in refused.text
+    assert stored.info().tags == tags
 
 
 @pytest.mark.slow

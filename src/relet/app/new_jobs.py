@@ -162,7 +162,7 @@ def build_job_by_name(
     keyword = inspect.Parameter.KEYWORD_ONLY
     signature = inspect.Signature([inspect.Parameter(argument, keyword) for argument in arguments])
     call_options = apply_call_options(CallSpec(), name, signature, given)
-    return build_job(make_id(), name, TaskSpec(), call_options, encoded, lambda: arguments, hash_key)
+    return build_job(make_id(), name, TaskSpec(), call_options, encoded, lambda: arguments, hash_key, max_bytes)
 
 
 def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, triggers: Sequence[After]) -> list[NewJob]:

@@ -273,7 +273,7 @@ TABLE: tuple[Setting, ...] = (
         "max_payload",
         kinds.SIZE,
         256 * 1024,
-        "The size limit of a job's encoded arguments, and of its result. Keep larger data in a file or a table.",
+        "The size limit of a job's encoded arguments, of its tags and of its result. Keep larger data in a file or a table.",
         between(1024, 64 * 1024 * 1024, "must be between 1K and 64M: jobs are read and written many at a time"),
     ),
     Setting(

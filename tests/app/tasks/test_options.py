@@ -331,7 +331,7 @@ def test_computing_the_unique_key_leaves_unrelated_job_options_unchanged(t: Harn
     before = _options_with_every_field_set()
 
     job = build_job(
-        bytes(16), charge.name, charge._spec, CallSpec(job_options=before), "{}", lambda: {"order_id": 7}, str
+        bytes(16), charge.name, charge._spec, CallSpec(job_options=before), "{}", lambda: {"order_id": 7}, str, 1024
     )
 
     # The unique key, the tenant and the limits always come from the templates, and this task has only the first.

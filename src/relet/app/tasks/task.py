@@ -16,6 +16,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from pkgutil import resolve_name
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
+import msgspec
 from msgspec.structs import replace
 
 from relet.app.aliases import TASK_ALIASES, WithAliases
@@ -43,7 +44,7 @@ from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
 from relet.context.tracing import Tracing
-from relet.errors import UsageError
+from relet.errors import PayloadError, UsageError
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.rules.limits.breaker import Breaker, queue_breaker, task_breaker
@@ -347,6 +348,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
             encoded,
             lambda: self._arguments_by_name(args, kwargs),
             self.app._hash_key,
+            self._codec.max_bytes,
             self._codec.fingerprint,
         )
 
@@ -382,7 +384,8 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
         `unique="order:{order_id}"` needs their values.
         """
-        return build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, self.app._hash_key)
+        hash_key, max_bytes = self.app._hash_key, self._codec.max_bytes
+        return build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, hash_key, max_bytes)
 
     def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
         if not self._takes_context or (args and isinstance(args[0], Context)):
@@ -526,16 +529,22 @@ def build_job(
     encoded: str,
     arguments: Arguments,
     hash_key: HashKey,
+    max_bytes: int,
     fingerprint: str | None = None,
 ) -> NewJob:
     """Build a job from the task's options (`spec`), the call's options and the encoded arguments.
 
     `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
-    `unique="order:{order_id}"` needs their values.
+    `unique="order:{order_id}"` needs their values. `max_bytes` limits the tags.
     """
     key = unique_key_template(spec, call_options)
     tenant = tenant_template(spec, call_options)
     options = call_options.job_options
+    if options.tags and (size := len(msgspec.json.encode(options.tags))) > max_bytes:
+        raise PayloadError(
+            f"The tags of task {name!r} have {size:,} bytes, and the limit is {max_bytes:,} (the setting max_payload). "
+            "Nothing was enqueued. Keep the data in a file or a table, and pass its name."
+        )
     order = spec.order if call_options.order is None else call_options.order
     if key is not None or tenant is not None or spec.limits:
         options = _render_key_templates(options, key, tenant, spec.limits, arguments(), hash_key)
