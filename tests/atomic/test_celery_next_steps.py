@@ -64,7 +64,7 @@ def run(celery, job):
     args, kwargs, canvas = json.loads(message.body)
     request = message.headers | canvas | {"delivery_info": {}}
     claim = SimpleNamespace(epoch=1, job_id=row.id, task=row.task)
-    token = CURRENT_RUN.set(PoolCall(bridge, PoolJob(claim, request["id"], may_have_sent=False)))
+    token = CURRENT_RUN.set(PoolCall(bridge, PoolJob(claim, request["id"], message.route, may_have_sent=False)))
     try:
         build_tracer(row.task, celery.tasks[row.task], app=celery, propagate=True)(request["id"], args, kwargs, request)
     finally:

@@ -35,7 +35,9 @@ def test_earlier_worker_runs_the_jobs_of_this_version(tmp_path, schema, worker):
             file, *plain = value(describe.clone().delay())
             concealed = value(describe.clone().apply_async(argsrepr="(hidden)"))
             canvas = chord([tasks.flaky.s(2), tasks.add.s(1, y=2) | tasks.add.s(3)])(tasks.total.s())
+            routed = tasks.flaky.apply_async([2], exchange="news", routing_key="feed.a")
 
+            assert value(routed) == 2
             assert file.startswith(str(before))
             argsrepr = "()" if schema >= 47 else None  # Workers restore this header since 0.5.0.
             assert (plain, concealed[-1], value(canvas)) == (["text", [None] * 6, argsrepr], "(hidden)", 8)

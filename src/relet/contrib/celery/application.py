@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from inspect import isfunction
 from typing import Any, cast
 
 import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
@@ -14,8 +16,10 @@ from relet.contrib.celery.connection import Connection
 from relet.contrib.celery.group_writer import writing_groups
 from relet.contrib.celery.messages import SENDING, Sending
 from relet.contrib.celery.own_workers import OwnWorkers
+from relet.contrib.celery.routing import send_noting_queue
+from relet.contrib.celery.run import CURRENT_RUN
 from relet.contrib.celery.transport import Transport
-from relet.introspection.celery import restore_django_task_class, signals, unregister_pools
+from relet.introspection.celery import kombu, restore_django_task_class, signals, unregister_pools
 from relet.runtime.forksafe import cached_property
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
@@ -86,7 +90,13 @@ class Celery(celery.Celery):
         if not (may_be_foreign or signals.before_task_publish.receivers):
             options.setdefault("declare", [])  # Declaring a queue is slow, and only a receiver could notice it.
         has_new_id = not (more or options.get("task_id"))
-        token = SENDING.set(Sending((args or (), kwargs or {}), has_new_id, related_ids(options), is_member(options)))
+        sending = Sending((args or (), kwargs or {}), has_new_id, related_ids(options), is_member(options))
+        run = CURRENT_RUN.get(None)
+        if run is not None and run.bridge is self._relet_adapter.bridge and run.is_retry_in_place(options):
+            sending = sending._replace(stays_in_queue=True)
+            # Celery would look for the default queue, which the application may lack.
+            options["queue"] = options.get("queue") or kombu.Queue(run.claim.queue)
+        token = SENDING.set(sending)
         try:
             return cast("Any", super()).send_task(name, args, kwargs, *more, **options)
         finally:
@@ -94,6 +104,9 @@ class Celery(celery.Celery):
 
     def producer_or_acquire(self, producer: Any = None) -> Any:
         """Return a block with a producer, as Celery does. The members of a group in this block share their commits."""
+        amqp = cast("Any", self).amqp
+        if isfunction(amqp.send_task_message):  # Every send comes by here, even the one that has created the loader.
+            amqp.send_task_message = partial(send_noting_queue, amqp.send_task_message)
         block = cast("Any", super()).producer_or_acquire(producer)
         return block if SENDING.get(None) else writing_groups(self._relet_adapter.bridge, block)
 

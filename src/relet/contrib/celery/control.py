@@ -10,7 +10,7 @@ from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.endings import celery_id
 from relet.contrib.celery.history import has_backend, revoked_key
 from relet.contrib.celery.interrupts import request_signal
-from relet.contrib.celery.messages import node_name, unpack
+from relet.contrib.celery.messages import Route, node_name, unpack
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import ReletError, UsageError
 from relet.formats.envelope import require_decrypted
@@ -194,7 +194,7 @@ class Inspection:
         return worker is next((each for each in self._workers if serves(each.queues, job.queue)), None)
 
     def _describe(self, job: JobRow, worker: WorkerInfo) -> dict[str, Any]:
-        args, kwargs = self._call_of(job)
+        args, kwargs, route = self._read_message(job)
         is_running = job.state is State.RUNNING
         return {
             "id": celery_id(job),
@@ -205,16 +205,16 @@ class Inspection:
             "hostname": node_name(worker.name),
             "time_start": job.started_at / SECOND if is_running and job.started_at else None,
             "acknowledged": is_running,
-            "delivery_info": {"exchange": "", "routing_key": job.queue},
+            "delivery_info": route._asdict(),
             "worker_pid": worker.pid if is_running else None,
         }
 
-    def _call_of(self, job: JobRow) -> tuple[object, object]:
+    def _read_message(self, job: JobRow) -> tuple[object, object, Route]:
         try:
             message = unpack(require_decrypted(job.args, "The arguments"), job.queue)
             if self._arguments.get("safe"):
-                return message.headers.get("argsrepr"), message.headers.get("kwargsrepr")
+                return message.headers.get("argsrepr"), message.headers.get("kwargsrepr"), message.route
             args, kwargs, _ = message.delivered(self._bridge.celery).payload
         except (ReletError, kombu_errors.KombuError):
-            return [], {}
-        return args, kwargs
+            return [], {}, Route("", job.queue)
+        return args, kwargs, message.route

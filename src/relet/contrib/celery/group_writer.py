@@ -195,11 +195,11 @@ class GroupWriter:
             raise
 
 
-def write_alone(bridge: Bridge, job: NewJob) -> None:
-    """Write one job at once."""
-    bridge.enqueue([job])
-    if job.options.related_ids:
-        index_relatives(bridge, [job])
+def write_alone(bridge: Bridge, *jobs: NewJob) -> None:
+    """Write the jobs of one message at once, all or none."""
+    bridge.enqueue(jobs)
+    if jobs[0].options.related_ids:
+        index_relatives(bridge, jobs)
 
 
 @contextmanager

@@ -26,6 +26,13 @@ from relet.introspection.celery import compression, kombu, kombu_json, serializa
 Call = tuple[Sequence[Any], Mapping[str, Any]]
 
 
+class Route(NamedTuple):
+    """Where a message was published. The exchange "" leads to the queue that the key names."""
+
+    exchange: str
+    routing_key: str
+
+
 class Sending(NamedTuple):
     """What `send_task` knows about a message, and a transport cannot read from it."""
 
@@ -35,6 +42,8 @@ class Sending(NamedTuple):
     related_ids: tuple[str, ...] = ()
     is_member: bool = False
     """Whether the message is part of a group, and so may be written together with others."""
+    stays_in_queue: bool = False
+    """Whether the message is a retry that keeps the queue and the route of the running task."""
 
 
 SENDING: ContextVar[Sending] = ContextVar("relet_celery_sending")
@@ -62,6 +71,13 @@ class Message(msgspec.Struct):
     """The arguments in the body, if this process has sent the message."""
     related_ids: tuple[str, ...] = ()
     """The ids of its relatives in a canvas, if this process has sent the message."""
+    sent_to: Route | None = None
+    """None if the message was sent straight to its queue."""
+
+    @property
+    def route(self) -> Route:
+        """The exchange and the routing key that the task sees."""
+        return self.sent_to or Route("", self.queue)
 
     @property
     def run_at(self) -> int | None:
@@ -94,7 +110,7 @@ class Message(msgspec.Struct):
             accept=serialization.prepare_accept_content(celery.conf.accept_content),
             headers=self.headers,
             properties=self.properties,
-            delivery_info={"exchange": "", "routing_key": self.queue, "redelivered": again},
+            delivery_info={**self.route._asdict(), "redelivered": again},
         )
 
 
@@ -114,6 +130,7 @@ class Envelope(HiddenArgument, omit_defaults=True):
     encoding: str = "utf-8"
     reprs: tuple[str, ...] = ()
     """The kinds of `repr` that the headers lack, because the arguments give them."""
+    sent_to: Route | None = None
 
     def omit_defaults(self) -> None:
         """Replace each text that equals its default with that very object, which msgspec then does not store."""
@@ -150,7 +167,7 @@ def pack(message: Message, task: Any) -> str:
     headers = without_empty_headers(message.headers)
     method = headers.pop("compression", None)
     body = compression.decompress(message.body, method) if method else message.body
-    envelope = Envelope(content_type=message.content_type, encoding=message.encoding)
+    envelope = Envelope(content_type=message.content_type, encoding=message.encoding, sent_to=message.sent_to)
     visible = _split_body(body, parameters_of(task), envelope) if _may_show(message, task) else None
     if visible is None:
         envelope.body = body
@@ -231,7 +248,7 @@ def unpack(stored: str, queue: str) -> Message:
     loads = kombu_json.loads if "__type__" in envelope.metadata else json.loads  # kombu's is much slower.
     headers, properties = loads(envelope.metadata)
     headers = restore_headers(headers, envelope.reprs, body)
-    return Message(queue, headers, properties, body, envelope.content_type, envelope.encoding)
+    return Message(queue, headers, properties, body, envelope.content_type, envelope.encoding, sent_to=envelope.sent_to)
 
 
 def _join_body(named: dict[str, Raw], envelope: Envelope) -> bytes:

@@ -1,46 +1,71 @@
-"""Decide which queues get a message, as a broker's exchanges would."""
+"""Decide which queues get a message, as RabbitMQ's exchanges would. Only the sender's own bindings are known."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextvars import ContextVar
 from typing import Any
 
-from relet.contrib.celery.messages import Call
+from relet.contrib.celery.messages import Call, Route
 from relet.errors import UsageError
-from relet.introspection.celery import kombu_common, registered_task
+from relet.introspection.celery import kombu, kombu_common, nodenames, registered_task
+
+_NAMED_QUEUE: ContextVar[Any] = ContextVar("relet_celery_named_queue", default=None)
+_WILDCARDS = {"*": r"\.[^.]*", "#": r"(\.[^.]*)*"}
 
 
-def bound_queues(celery: Any, exchange: str, routing_key: str) -> list[str]:
-    """Return the queues to which a broker would route a message. Raises UsageError if there are none."""
-    if not exchange:
-        return [routing_key]
-    names = [
-        queue.name
-        for queue in celery.amqp.queues.values()
-        if any(_is_bound(binding, exchange, routing_key) for binding in (queue, *queue.bindings))
-    ]
-    if not names:
-        raise UsageError(
-            f"No queue of task_queues takes the routing key {routing_key!r} from the exchange {exchange!r}. Nothing was "
-            "enqueued. Declare such a queue, or pass queue=."
-        )
-    return names
+def send_noting_queue(send: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    """Call Celery's `send_task_message`. A broker would bind the call's queue first, even if `task_queues` lacks it."""
+    token = _NAMED_QUEUE.set(options.get("queue"))
+    try:
+        return send(*args, **options)
+    finally:
+        _NAMED_QUEUE.reset(token)
 
 
-def _is_bound(binding: Any, exchange: str, routing_key: str) -> bool:
-    if binding.exchange is None or binding.exchange.name != exchange:
+def bound_queues(celery: Any, route: Route) -> list[str]:
+    """Return the queues to which a broker would route a message, once each. Raises UsageError if there are none."""
+    if not route.exchange:
+        return [route.routing_key]
+    queues = list(celery.amqp.queues.values())
+    if isinstance(named := _NAMED_QUEUE.get(), kombu.Queue):
+        queues.append(named)
+    if route.exchange == nodenames.WORKER_DIRECT_EXCHANGE.name:
+        queues.append(nodenames.worker_direct(route.routing_key))
+    if names := [queue.name for queue in queues if any(_takes(binding, route) for binding in bindings_of(queue))]:
+        return list(dict.fromkeys(names))
+    if isinstance(named, kombu.Queue) and _takes(named, route):  # A broker would drop this call to a queue by its name.
+        return [named.name]
+    raise UsageError(
+        f"No queue of task_queues takes the routing key {route.routing_key!r} from the exchange {route.exchange!r}. "
+        "Nothing was enqueued. Declare such a queue, or pass queue=."
+    )
+
+
+def bindings_of(queue: Any) -> Iterable[Any]:
+    """Return a queue's bindings. If it lists some, the default exchange that Celery gives it serves only for sending."""
+    return queue.bindings or [queue]
+
+
+def _takes(binding: Any, route: Route) -> bool:
+    if binding.exchange is None or binding.exchange.name != route.exchange:
         return False
     if is_broadcast(binding):
         raise UsageError(
-            f"{exchange!r} is a broadcast queue, which Relet does not support. Nothing was enqueued. Give each worker a "
-            "queue of its own, and send the task to each."
+            f"{route.exchange!r} is a broadcast queue, which Relet does not support. Nothing was enqueued. Give each "
+            "worker a queue of its own, and send the task to each."
         )
-    if binding.exchange.type != "topic":
-        return binding.exchange.type == "fanout" or binding.routing_key == routing_key
-    wildcards = {"*": r"\.[^.]*", "#": r"(\.[^.]*)*"}
-    pattern = "".join(wildcards.get(word, re.escape(f".{word}")) for word in binding.routing_key.split("."))
-    return re.fullmatch(pattern, f".{routing_key}") is not None
+    if binding.exchange.type == "topic":
+        return _matches_topic(binding.routing_key, route.routing_key)
+    return binding.exchange.type == "fanout" or binding.routing_key == route.routing_key
+
+
+def _matches_topic(pattern: str, key: str) -> bool:
+    """Match as RabbitMQ does. In kombu's `TopicExchange`, `a.#` does not match `a`, nor `*` an empty word."""
+    words = pattern.split(".") if pattern else ()
+    expression = "".join(_WILDCARDS.get(word) or re.escape(f".{word}") for word in words)
+    return re.fullmatch(expression, f".{key}" if key else "") is not None
 
 
 def is_broadcast(queue: object) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from threading import current_thread, main_thread
 from typing import Any, NamedTuple, NoReturn
@@ -24,7 +24,7 @@ from relet.contrib.celery.history import (
 )
 from relet.contrib.celery.interrupts import soft_time_limit
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import NEW_ID, Message, node_name, pack, unpack
+from relet.contrib.celery.messages import NEW_ID, Message, Route, node_name, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
 from relet.errors import Verdict
@@ -89,6 +89,11 @@ class TaskCall(ABC):
 
     @property
     @abstractmethod
+    def route(self) -> Route:
+        """The exchange and the routing key in the task's `delivery_info`."""
+
+    @property
+    @abstractmethod
     def must_stop(self) -> bool:
         """Whether the job is known to be cancelled or lost."""
 
@@ -96,15 +101,30 @@ class TaskCall(ABC):
         """Return the job's claim if this is the id of its task."""
         return self._claim if task_id == self._id else None
 
-    def intercept(self, message: Message) -> bool:
-        """Return True if a message that the task sends must not become a job now.
+    def is_retry_in_place(self, options: Mapping[str, Any]) -> bool:
+        """Return whether these options of `send_task` retry the task without choosing another destination.
+
+        Celery would route such a retry again, which may repeat the task in other queues, or miss its own.
+        """
+        if "retries" not in options or str(options.get("task_id")) != self._id:
+            return False
+        exchange, routing_key = self.route
+        given = options.get("exchange"), options.get("routing_key")
+        if exchange and given == (exchange, routing_key):
+            return True
+        task = options.get("task_type")
+        usual = getattr(task, "exchange", None), getattr(task, "routing_key", None)
+        return given == usual and options.get("queue") == (self._claim.queue if exchange else routing_key)
+
+    def intercept(self, copies: Sequence[Message]) -> bool:
+        """Return True if a message that the task sends must not become jobs now. It has a copy for each of its queues.
 
         A retry is held until the task has ended, when its transactions can no longer roll the retry back. A step of a
         canvas is dropped if an earlier run of this job has sent it.
         """
-        task_id = str(message.headers["id"])
+        task_id = str(copies[0].headers["id"])
         if task_id == self._id:
-            self.held.append(message)
+            self.held += copies
             return True
         if not self._may_have_sent:
             return False
@@ -132,6 +152,10 @@ class Run(TaskCall):
         self._may_have_sent = self._last.may_have_sent or self._interruption is not None
         self._message = unpack(self._last.retry or claim.args, claim.queue)
         self._is_requeued = False
+
+    @property
+    def route(self) -> Route:
+        return self._message.route
 
     @property
     def must_stop(self) -> bool:
@@ -198,6 +222,8 @@ class Run(TaskCall):
         options = entry_options(self.bridge.celery, self._options.fire)
         self._task.apply_async(args, kwargs, **{**options, "task_id": self._id, "queue": self._claim.queue})
         if len(self.held) != 1 or self.held[0].run_at is not None:
+            return False
+        if self._options.fire and self.held[0].queue != self._claim.queue:  # An exchange has chosen another queue.
             return False
         self._message = self.held.pop()
         return True

@@ -7,13 +7,17 @@ from typing import Any
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
-from relet.contrib.celery.group_writer import GroupWriter, current_writer, write_alone
+from relet.contrib.celery.group_writer import current_writer, write_alone
 from relet.contrib.celery.jobs import build_job
-from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Sending
+from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Route, Sending
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
 from relet.introspection.celery import exceptions, kombu_json, virtual
+from relet.job.job import NewJob
+
+_BROKER_PROPERTIES = ("application_headers", "content_type", "content_encoding", "body_encoding", "delivery_tag")
+"""What a broker's client adds to the properties of a message that it receives."""
 
 
 class RedisStandIn:
@@ -63,15 +67,18 @@ class Channel(virtual.Channel):
         if sending.has_new_id and commits_at_once:
             message["properties"][NEW_ID] = True
         run = CURRENT_RUN.get(None)
-        group = current_writer(bridge) if sending.is_member else None
-        for queue in bound_queues(bridge.celery, exchange, routing_key):
-            sent = _to_message(message, queue, sending)
-            key = run.next_steps.key_of(sent) if run and run.next_steps else None
-            try:
-                if run is None or run.bridge is not bridge or not run.intercept(sent):
-                    _enqueue(bridge, sent, key, group, commits_at_once=commits_at_once)
-            except StoreError as error:
-                raise exceptions.OperationalError(str(error)) from error
+        if run is not None and sending.stays_in_queue:
+            copies = [_to_message(message, run.claim.queue, run.route, sending)]
+        else:
+            route = Route(exchange or "", routing_key or "")
+            copies = [_to_message(message, queue, route, sending) for queue in bound_queues(bridge.celery, route)]
+        keys = [run.next_steps.key_of(copy) if run and run.next_steps else None for copy in copies]
+        try:
+            if run is None or run.bridge is not bridge or not run.intercept(copies):
+                jobs = [_to_job(bridge, copy, key) for copy, key in zip(copies, keys, strict=True)]
+                _enqueue(bridge, jobs, copies[0], is_member=sending.is_member, commits_at_once=commits_at_once)
+        except StoreError as error:
+            raise exceptions.OperationalError(str(error)) from error
 
     def queue_declare(self, queue: str = "", passive: bool = False, **_options: object) -> Any:
         """Return the number of ready jobs if `passive` is set, which is how applications ask for a queue's length."""
@@ -89,17 +96,37 @@ class Transport(virtual.Transport):
     driver_name = "relet"
 
 
-def _enqueue(
-    bridge: Bridge, message: Message, idempotency_key: str | None, group: GroupWriter | None, *, commits_at_once: bool
-) -> None:
+def store_in_queue(bridge: Bridge, received: Any, queue: str, idempotency_key: str | None = None) -> None:
+    """Store a `kombu.Message` from a broker in this queue, without routing it. Its task sees the original route.
+
+    Raises StoreError, UsageError and PayloadError.
+    """
+    message = {
+        "body": received.body if isinstance(received.body, str) else bytes(received.body),
+        # kombu has already decompressed the body.
+        "headers": {name: value for name, value in received.headers.items() if name != "compression"},
+        "properties": {name: value for name, value in received.properties.items() if name not in _BROKER_PROPERTIES},
+        "content-type": received.content_type,
+        "content-encoding": received.content_encoding,
+    }
+    route = Route(received.delivery_info.get("exchange") or "", received.delivery_info.get("routing_key") or "")
+    stored = _to_message(message, queue, route, Sending(_call_in(message), has_new_id=False))
+    write_alone(bridge, _to_job(bridge, stored, idempotency_key))
+
+
+def _to_job(bridge: Bridge, message: Message, idempotency_key: str | None) -> NewJob:
     job = build_job(bridge, message.headers["task"], message)
-    if idempotency_key is not None:
-        job = replace(job, idempotency_key=idempotency_key)
+    return job if idempotency_key is None else replace(job, idempotency_key=idempotency_key)
+
+
+def _enqueue(bridge: Bridge, jobs: list[NewJob], message: Message, *, is_member: bool, commits_at_once: bool) -> None:
+    """Write a message's job for each of its queues. Several join no batch, because a batch could end between them."""
+    job = jobs[0]
     is_in_transaction = not commits_at_once and bridge.waits_for_commit(job.task)
-    if group is None:
-        write_alone(bridge, job)
-    else:
+    if is_member and len(jobs) == 1 and (group := current_writer(bridge)):
         group.add(job, is_in_transaction=is_in_transaction)
+    else:
+        write_alone(bridge, *jobs)
     if is_in_transaction:
         bridge.celery.relet_adapter.results.note_uncommitted(job.id, (message.headers["id"], *message.related_ids))
 
@@ -112,7 +139,7 @@ def _call_in(message: dict[str, Any]) -> Call:
     return args, kwargs
 
 
-def _to_message(message: dict[str, Any], queue: str, sending: Sending) -> Message:
+def _to_message(message: dict[str, Any], queue: str, route: Route, sending: Sending) -> Message:
     body = message["body"]
     properties = {name: value for name, value in message["properties"].items() if _is_kept(name, value)}
     return Message(
@@ -124,6 +151,7 @@ def _to_message(message: dict[str, Any], queue: str, sending: Sending) -> Messag
         message["content-encoding"],
         sending.call,
         sending.related_ids,
+        None if route == ("", queue) else route,
     )
 
 

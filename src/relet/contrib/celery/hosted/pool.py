@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from relet.contrib.celery.bridge import OUTAGE_WAIT_US, Bridge
-from relet.contrib.celery.messages import Message
+from relet.contrib.celery.messages import Message, Route
 from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.contrib.celery.tasks import shown_result
 from relet.introspection.celery import states, worker_app
@@ -22,6 +22,7 @@ class PoolJob:
     claim: Claim
     """The claim, without the job's arguments."""
     task_id: str
+    route: Route
     may_have_sent: bool
     must_stop: bool = False
     """Set when the job is cancelled or lost. A child process has only a copy, and is killed instead."""
@@ -47,6 +48,10 @@ class PoolCall(TaskCall):
         super().__init__(bridge, job.claim, job.task_id, may_have_sent=job.may_have_sent)
         self._job = job
         self.result: str | None = None
+
+    @property
+    def route(self) -> Route:
+        return self._job.route
 
     @property
     def must_stop(self) -> bool:

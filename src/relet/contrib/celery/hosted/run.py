@@ -139,7 +139,7 @@ class HostedRun(Run):
     def _create_delivery(self, request: Any) -> None:
         if (self._message.run_at or 0) > self._clock.now():
             request.message.headers["eta"] = None  # The store has decided that the job is due.
-        job = PoolJob(replace(self._claim, args=""), self._id, self._may_have_sent)
+        job = PoolJob(replace(self._claim, args=""), self._id, self.route, self._may_have_sent)
         self._delivered_at = self._clock.steady()
         self._delivery = Delivery(
             self._loop, self, job, request.message, self._may_begin, self._on_step, self._changed.set
