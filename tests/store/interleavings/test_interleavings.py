@@ -6,14 +6,16 @@ The invariants must hold, and the result must match running the operations one a
 from contextlib import closing
 from functools import partial
 
+import psycopg
 import pytest
 
 from relet.errors import Contended, UniqueConflict
+from relet.store.port.page import FIRST_ID
 from tests.store.beds import PostgresBed
 from tests.store.interleavings.lifecycle_scenario import CORE, OPERATIONS, TRIPLES, LifecycleScenario
 from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scenario import scenario_fixture
-from tests.store.interleavings.stepping import Interruption, Stepper, attempt, interleave
+from tests.store.interleavings.stepping import Interruption, Stepper, attempt, interleave, other
 from tests.store.invariants import check_invariants
 from tests.store.simulated_cluster import ClusterBed
 from tests.support.postgres import Databases
@@ -168,3 +170,17 @@ def test_two_workers_can_rotate_the_daily_table_partitions_concurrently(pg: Data
     bed.drop()
 
     assert [answer for answer in answers if answer != 0] == []
+
+
+def test_prune_takes_its_table_locks_in_the_order_of_a_partition_drop(pg: Databases):
+    """A drop that has locked `job` must be able to lock `finished`, although a prune has begun meanwhile."""
+    bed = PostgresBed(pg)
+    pruning = other(bed, bed.open(), lambda store: store.prune(0, 0, 10, FIRST_ID).jobs)
+    with psycopg.connect(bed.url) as dropping:
+        dropping.execute("lock table relet.job in access exclusive mode")
+        pruning.start()
+        dropping.execute("lock table relet.finished in access exclusive mode nowait")
+    pruning.finish()
+    bed.drop()
+
+    assert pruning.result == 0

@@ -117,6 +117,7 @@ class MaintenanceMethods(StoreMethods):
         def prune_jobs(tx: Tx, selection: Selection) -> int:
             nonlocal position
             params = retention_params(tx, finished_older_us, start)
+            tx.all("prune_job_table_first", least=start)
             old = tx.all("prune_finished", **params, limit=selection.read_limit)
             position = old[-1][0] if len(old) == selection.read_limit else LAST_ID
             return self._prune_jobs(old, dead_older_us, tx, selection)

@@ -60,6 +60,11 @@ where f.finished_at < relet.now_us() - :older_us
   and not exists (relet.needed_by(f.job_id))
 order by f.job_id limit :limit;
 
+-- name: prune_job_table_first
+-- Take the table lock of `job` before that of `finished`. Dropping a day's partitions locks them in that order, so the
+-- other order could deadlock.
+select 1 from relet.job j where j.id = :least;
+
 -- name: prune_dead
 -- Return the dead letters that were resolved long enough ago. Unresolved ones never expire. The rows stay locked until
 -- they are erased, and a job that is being retried is skipped.
