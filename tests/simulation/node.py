@@ -421,7 +421,8 @@ class Node:
         poll()
 
     def _give_back(self) -> None:
-        self.runner.stop_all(RunStop(Ended.RELEASE, "the worker was stopping"), STOP_US)
+        for run in self.runner.with_flags(0):
+            self.runner.stop(run, RunStop(Ended.RELEASE, "the worker was stopping"), STOP_US)
         self._until(lambda: not self.runner.runs, STOP_US, self._flush)
 
     def _flush(self) -> None:

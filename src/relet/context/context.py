@@ -340,7 +340,7 @@ class Context:
         `ctx.stopping` becomes true when the worker begins to shut down, and also whenever `ctx.cancelled` is true.
 
         A worker that shuts down gives its running tasks some time to finish (the setting `grace`). A task that is still
-        running after that time is cancelled.
+        running after that time is cancelled. Only `relet workers drain` waits without a limit.
         """
         return self._backend.stopping() is not None
 

@@ -61,7 +61,7 @@ class Asked(Record, frozen=True):
 
 @act("workers.drain", "/workers/{worker}/drain")
 def drain(call: Invocation, params: OneWorker) -> Asked:
-    """Ask a worker to take no new jobs, finish its running ones, and exit."""
+    """Ask a worker to take no new jobs, finish its running ones however long they take, and exit."""
     return _request_exit(call, params, "drain")
 
 

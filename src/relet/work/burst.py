@@ -102,7 +102,8 @@ class BurstMonitor:
         except TimeoutError:
             self._burst.store_failed = True
         finally:
-            self._worker.drain()
+            if not self._worker.is_draining:  # An operator's drain must not get a time limit.
+                self._worker.drain()
 
     def _wait_until_finished(self) -> bool:
         """Wait until no due jobs are left. Return False if the worker is stopped first. Raises TimeoutError."""

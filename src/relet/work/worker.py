@@ -16,7 +16,7 @@ from threading import Event, Thread
 from uuid import UUID
 
 from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
-from relet.formats.duration import Duration, to_us
+from relet.formats.duration import MAX_US, Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.declarations import declare
@@ -28,7 +28,7 @@ from relet.maintain.standby import AcquireSeat
 from relet.maintain.tasks import BATCH_PAUSE_US, ReclaimLocal
 from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.schedules.schedule import check_references
-from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
+from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter, silent, tee
 from relet.runtime.platform.host import rss_bytes
 from relet.runtime.platform.processes import refusal, wait_interruptibly
@@ -53,7 +53,7 @@ from relet.work.registry import local_tasks
 from relet.work.relay_thread import relay_threads
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.lifespans import Lifespans
-from relet.work.runs.run import RunStop
+from relet.work.runs.run import Run, RunStop
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.stats import WorkerRunStats
 from relet.work.signals import refuse_late_monkey_patching
@@ -123,6 +123,8 @@ class Worker(WorkerContextManager):
         self._command = ""
         self._exit_causes: dict[bytes, str] = {}
         self._drain_deadline: int | None = None
+        self._routine_deadline = FAR_FUTURE
+        """When a shutdown requeues the jobs of routines and schedules. An operator's drain sets no such time."""
         self.gave_back = False
         """True if the worker shut down before all its jobs had finished, and put those jobs back in the queue."""
         self._is_hurried = False
@@ -302,7 +304,11 @@ class Worker(WorkerContextManager):
         shutdown that has already begun, call `drain` again with a shorter `grace`.
         """
         grace_us = self.settings.grace_us if grace is None else to_us(grace, name="grace")
-        deadline = self._clock.steady() + grace_us
+        now = self._clock.steady()
+        self._routine_deadline = min(self._routine_deadline, now + self.settings.routine_grace_us)
+        self._drain_until(now + grace_us)
+
+    def _drain_until(self, deadline: int) -> None:
         first = self._drain_deadline is None
         self._drain_deadline = deadline if self._drain_deadline is None else min(self._drain_deadline, deadline)
         if not self._started:
@@ -363,13 +369,7 @@ class Worker(WorkerContextManager):
         self._consumer_thread.post(self._end_claims)
         self._check_seat()
         self._runner.stop_gracefully(SHUTDOWN_REASON)
-        routine_deadline = self._clock.steady() + self.settings.routine_grace_us
-        self._wait_until(self._drained_in_grace, lambda: min(routine_deadline, self._drain_deadline or 0))
-        if not self._drained() and self._clock.steady() < (self._drain_deadline or 0):
-            self._requeue_running(Flag.FIRED)
-        self._wait_until(self._drained_in_grace, lambda: self._drain_deadline or 0)
-        self.gave_back |= bool(self._runner.runs)
-        self._requeue_running()
+        self._finish_runs()
         self._webhook_sender.drain(self._grace_left_s())
         flush_us = FLUSH_US // 5 if self._stop_requested.is_set() else FLUSH_US
         deadline = self._clock.steady() + flush_us
@@ -390,6 +390,27 @@ class Worker(WorkerContextManager):
         self._emit("worker.stopped", worker=self.settings.worker)
         self._stopped.set()
 
+    def _finish_runs(self) -> None:
+        """Wait for the running jobs, and requeue those that outlast their grace. A later request may shorten it."""
+        runner = self._runner
+
+        def deadline() -> int:
+            return self._drain_deadline or 0
+
+        def routine_deadline() -> int:
+            return min(self._routine_deadline, deadline())
+
+        if deadline() == FAR_FUTURE:  # Even a drain without a limit must let continuous routines move to other workers.
+            move_at = self._clock.steady() + min(self.settings.routine_grace_us, self.settings.grace_us)
+            self._wait_until(self._drained_in_grace, lambda: min(move_at, routine_deadline()))
+            self._requeue(lambda: [run for run in runner.with_flags(0) if run.registered.spec.idle_us is not None])
+        self._wait_until(self._drained_in_grace, routine_deadline)
+        if not self._drained() and self._clock.steady() < deadline():
+            self._requeue(lambda: runner.with_flags(Flag.FIRED))
+        self._wait_until(self._drained_in_grace, deadline)
+        self.gave_back |= bool(runner.runs)
+        self._requeue(lambda: runner.with_flags(0))
+
     def _finish_store_threads(self, flush_us: int) -> None:
         """Deregister the worker from the store, and stop the threads that call the store.
 
@@ -401,7 +422,7 @@ class Worker(WorkerContextManager):
         self._maintenance.finish(SECOND if is_free and has_ended else 0)
 
     def _grace_left_s(self) -> float:
-        return max(0, (self._drain_deadline or 0) - self._clock.steady()) / SECOND
+        return min(MAX_US, max(0, (self._drain_deadline or 0) - self._clock.steady())) / SECOND
 
     def _flush_task(self, task_name: str, pending: Callable[[], object], deadline: int) -> None:
         """Repeat the maintenance task `task_name` until `pending()` reports no work left or the deadline passes.
@@ -427,17 +448,14 @@ class Worker(WorkerContextManager):
                 self._runner.stop(run, RunStop(Ended.RELEASE, SHUTDOWN_REASON), STOP_US)
         return self._drained()
 
-    def _requeue_running(self, flags: int = 0) -> None:
-        """Stop and requeue the running jobs. If the bit mask `flags` is given, only jobs with a matching flag are
-        affected.
-        """
+    def _requeue(self, running: Callable[[], Sequence[Run]]) -> None:
+        """Stop and requeue the jobs that `running` returns."""
         runner = self._runner
-        if not runner.with_flags(flags):
-            return
-        runner.stop_all(RunStop(Ended.RELEASE, SHUTDOWN_REASON), STOP_US, flags)
+        for run in running():
+            runner.stop(run, RunStop(Ended.RELEASE, SHUTDOWN_REASON), STOP_US)
         deadline = self._clock.steady() + (STOP_US // 5 if self._stop_requested.is_set() else STOP_US)
-        self._wait_until(lambda: not runner.with_flags(flags), lambda: deadline)
-        for run in runner.with_flags(flags):
+        self._wait_until(lambda: not running(), lambda: deadline)
+        for run in running():
             runner.end(run, Outcome(Ended.RELEASE, error=SHUTDOWN_REASON))
 
     def _wait_until(self, done: Callable[[], bool], deadline: Callable[[], int]) -> None:
@@ -445,9 +463,12 @@ class Worker(WorkerContextManager):
             self._stopped.wait(5 * MS / SECOND)
 
     def _handle_command(self, command: str) -> None:
-        """Drain or stop the worker, as an operator has requested."""
+        """Drain or stop the worker, as an operator has requested.
+
+        That drain has no time limit, because no supervisor is about to kill the process. A later `drain` sets one.
+        """
         self._command = command
-        self.stop() if command == "stop" else self.drain()
+        self.stop() if command == "stop" else self._drain_until(FAR_FUTURE)
 
     # ── Callbacks between the threads ──
     def _prepare_session(self, store: Store) -> None:

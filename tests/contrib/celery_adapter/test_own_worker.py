@@ -121,6 +121,26 @@ def test_operator_can_drain_the_worker(small_shop):
         assert worker.wait(WAIT_SECONDS) == 0
 
 
+@pytest.mark.parametrize("is_signalled", [False, True], ids=["finishes", "signal starts the grace"])
+def test_drained_worker_waits_for_its_task_beyond_the_grace(small_shop, is_signalled):
+    running = small_shop.tasks.wait_late.delay("go")
+    with small_shop.worker("-n", NODE, RELET_GRACE="1ms", RELET_LEASE="6s") as worker:
+        small_shop.await_event("waiting go")
+        small_shop.relet.workers.drain(NODE)
+        until(lambda: "draining" in small_shop.log())
+        renewals = set()
+        until(lambda: renewals.update(each.renewed_at for each in small_shop.relet.workers.list()) or len(renewals) > 2)
+        assert small_shop.job(running).state == "running"
+
+        if is_signalled:
+            worker.terminate()
+            small_shop.job(running, "ready")
+        (small_shop.path / "go").touch()
+        assert worker.wait(WAIT_SECONDS) == 0
+
+    assert small_shop.job(running).state == ("ready" if is_signalled else "succeeded")
+
+
 def test_lost_job_is_killed_and_left_to_its_next_run(shop):
     result = shop.tasks.wait_late.delay("go")
     with shop.worker("-c", "1", RELET_LEASE="3s") as worker:

@@ -182,13 +182,10 @@ def test_claimed_job_does_not_start_if_its_cancellation_was_already_requested(
     assert (rig.runner.prepare(second), second.begun) == (None, True)
 
 
-def test_worker_can_stop_a_subset_of_its_jobs_and_leave_the_others_running() -> None:
+def test_running_jobs_can_be_selected_by_their_flags() -> None:
     rig = RunnerRig()
     marked, other = rig.begin(1, flags=6), rig.begin(2, flags=1)
-    rig.runner.stop_all(RunStop(Ended.RELEASE, "go"), SECOND, flags=2)
-    assert (marked.stop is not None, other.stop) == (True, None)
-    rig.runner.stop_all(RunStop(Ended.RELEASE, "go"), SECOND)
-    assert other.stop is not None
+    assert (rig.runner.with_flags(2), rig.runner.with_flags(0)) == ([marked], [marked, other])
 
 
 def test_time_that_a_job_waited_in_the_queue_counts_against_its_deadline() -> None:

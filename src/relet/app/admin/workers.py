@@ -44,6 +44,8 @@ class Workers(AdminNamespace):
     def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
         """Ask a worker, by id or name, to take no new jobs, finish its running ones, and exit.
 
+        The worker waits for its jobs without a limit, until a signal starts its `grace` or you call `stop`.
+
         If several workers have the name that you pass, all of them are asked to shut down. The call returns the ids of
         those workers.
 

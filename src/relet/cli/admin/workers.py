@@ -32,7 +32,7 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--ended", metavar="WITHIN", help='also workers that exited within this time, such as "1h"')
     drain = subcommands.add(
         "drain",
-        "ask workers to finish their running jobs, and exit",
+        "ask workers to finish their running jobs, however long they take, and exit",
         partial(_request_shutdown, "drain", workers.drain),
     )
     stop = subcommands.add(

@@ -264,13 +264,6 @@ class Runner:
             self._emit_for_run("lease.lost", run)
             run.notify_lost()
 
-    def stop_all(self, stop: RunStop, grace_us: int, flags: int = 0) -> None:
-        """Stop all running jobs. If `flags`, a bit mask of `Flag` values, is given, stop only the jobs with any of
-        those flags.
-        """
-        for run in self.with_flags(flags):
-            self.stop(run, stop, grace_us)
-
     def stop_gracefully(self, reason: str) -> None:
         """Ask all of this worker's jobs, including any that start later, to stop once their current work is done."""
         self._graceful_stop_reason = reason

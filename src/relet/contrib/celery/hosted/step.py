@@ -140,7 +140,7 @@ class ReletStep(bootsteps.StartStopStep):
     def _retire(self) -> None:
         """Let the current worker finish its jobs, and claim no more."""
         worker, self._current, self._demand = self._current, None, None
-        if worker is not None:
+        if worker is not None and not worker.is_draining:  # An operator's drain must not get a time limit.
             worker.drain()
 
     def _start_services(self) -> None:
@@ -157,6 +157,9 @@ class ReletStep(bootsteps.StartStopStep):
         return POLL_SECONDS
 
     def _on_shutdown_signal(self, **_details: object) -> None:
+        for worker in self._workers:
+            if worker.is_draining:
+                worker.drain()  # After an operator's drain, this starts the grace.
         self.loop.wake.set()  # Otherwise the loop would notice the signal only at its next timer.
 
     def _on_event(self, event: str, /, **fields: object) -> None:
