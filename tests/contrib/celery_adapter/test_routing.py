@@ -113,6 +113,14 @@ def handle(self, then=None, **options):
     return 1
 
 @task(bind=True)
+def die_in_audit(self):
+    from relet.contrib.celery.run import CURRENT_RUN
+    if CURRENT_RUN.get().claim.queue == "audit":
+        while not self.AsyncResult(self.request.id).successful():
+            time.sleep(0.02)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+@task(bind=True)
 def tick(self):
     note(self)
 """
@@ -131,7 +139,7 @@ def shop(request, tmp_path_factory):
 
 def runs(shop, task_id):
     """Wait for all jobs, and count a task's runs by their queue and route."""
-    until(lambda: all(job.state == "succeeded" for job in shop.relet.jobs.list()))
+    until(lambda: all(job.state in ("succeeded", "cancelled", "dead") for job in shop.relet.jobs.list()))
     return Counter(line.partition(" ")[2] for line in shop.events() if line.startswith(str(task_id)))
 
 
@@ -164,6 +172,27 @@ def test_task_sees_its_route_and_a_retry_stays_in_its_queue(shop, sent_to, then,
     result = shop.tasks.handle.apply_async((), {"then": then, **options}, **sent_to)
 
     assert runs(shop, result.id) == expected
+
+
+@pytest.mark.slow
+def test_revoke_of_an_unsent_step_holds_in_all_its_queues(shop):
+    step = shop.tasks.handle.si().set(**PAID)
+    result = step.freeze()
+    result.revoke()
+
+    step.delay()
+
+    assert runs(shop, result.id) == {}
+    assert [job.state for job in shop.jobs(result)] == ["cancelled"] * 2
+
+
+@pytest.mark.slow
+def test_success_in_one_queue_does_not_hide_a_death_in_another(shop):
+    result = shop.tasks.die_in_audit.apply_async(**PAID)
+
+    runs(shop, result.id)
+
+    assert {job.info().queue: job.state for job in shop.jobs(result)} == {"orders": "succeeded", "audit": "dead"}
 
 
 @pytest.mark.slow

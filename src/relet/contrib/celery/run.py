@@ -36,7 +36,7 @@ from relet.job.outcome import Cancel, Concluded, Ended, Outcome, Reject, RetryLa
 from relet.runtime.clock import DAY, SECOND
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
-from relet.store.port.rows import AttemptRow
+from relet.store.port.rows import AttemptRow, JobRow
 
 CURRENT_RUN: ContextVar[TaskCall] = ContextVar("relet_celery_run")
 NewRun = Callable[[Bridge, Context, Claim], "Run"]
@@ -251,7 +251,7 @@ class Run(TaskCall):
     def _recover(self, request: Any) -> Any:
         """End a job whose task must not run again. It has succeeded if the task got as far as storing its result."""
         backend = self._task.backend
-        if (stored := stored_success(self._task, self._id, self._claim.created_at)) is not None:
+        if (stored := self._stored_success()) is not None:
             if request.chord and isinstance(backend, Backend):  # Other backends might count the member twice.
                 backend.on_chord_part_return(internals.context_of(request), states.SUCCESS, stored.result)
             return stored.result
@@ -266,11 +266,21 @@ class Run(TaskCall):
             send_to_sentry(self._task.name, self._id, error)
         return self._conclude(request, Traced(states.FAILURE, error))
 
+    def _stored_success(self) -> Any:
+        """Return the task's `AsyncResult` if this job has stored its success. That of a copy would prove nothing."""
+        return None if self._copies() else stored_success(self._task, self._id, self._claim.created_at)
+
+    def _copies(self) -> list[JobRow]:
+        """Return the jobs with the same Celery id that an exchange has put in other queues."""
+        jobs = self.bridge.jobs_of(self._id) if self.route.exchange else []
+        return [job for job in jobs if job.queue != self._claim.queue]
+
     def _end_if_revoked(self, request: Any) -> None:
         if internals.report_if_expired(request):
             self._fail(Cancel("it was not started before it expired"))
         if self._may_be_marked() and self.bridge.get(revoked_key(self._id)) is not None:
-            self.bridge.delete(revoked_key(self._id))
+            if all(job.state.ended for job in self._copies()):
+                self.bridge.delete(revoked_key(self._id))
             if not self._is_revived:
                 internals.report_revoked(request, terminated=False)
                 self._fail(Cancel("revoked"))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relet.context import Context
 from relet.contrib.celery.bridge import OUTAGE_WAIT_US, OUTAGES, Bridge
-from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run, stored_success
+from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
@@ -171,7 +171,7 @@ class HostedRun(Run):
         if self._wants_steps:
             self._changed.set()
 
-    def _trace(self, request: Any) -> Traced:
+    def _trace(self, request: Any) -> Traced:  # noqa: ARG002  the delivery already has it
         delivery = cast("Delivery", self._delivery)
 
         def is_over() -> bool:
@@ -189,7 +189,7 @@ class HostedRun(Run):
             self._release(has_begun=delivery.has_begun)
         self._is_requeued = delivery.is_requeued
         self._ending = delivery.ending
-        return self._to_traced(request, delivery.ending.error)
+        return self._to_traced(delivery.ending.error)
 
     def _wait(self, is_done: Callable[[], bool], since_at: int) -> None:
         """Wait for a step before the task's beginning. If that is slow, make sure that a kill repeats the task."""
@@ -235,21 +235,21 @@ class HostedRun(Run):
             self._mark_not_begun()
         raise Concluded(Outcome(Ended.RELEASE, error="Celery's worker has given the task back"))
 
-    def _to_traced(self, request: Any, error: BaseException | None) -> Traced:
+    def _to_traced(self, error: BaseException | None) -> Traced:
         if error is None:
             return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, self._ending.result)))
         if isinstance(error, exceptions.WorkerLostError):
             if self._is_requeued:  # These deaths are counted, so a task cannot kill its process for ever.
                 raise Concluded(Outcome(Ended.CHILD_DIED, error=describe(error), delay_us=0))
-            if (result := self._loop.call(partial(self._stored_result, request))) is not None:
+            if (result := self._loop.call(self._stored_result)) is not None:
                 return Traced(states.SUCCESS, Concluded(Outcome(Ended.SUCCESS, result)))
         if isinstance(error, exceptions.Retry | exceptions.Ignore):
             return Traced(states.RETRY, error)
         return Traced(states.REJECTED if isinstance(error, exceptions.Reject) else states.FAILURE, error)
 
-    def _stored_result(self, request: Any) -> str | None:
+    def _stored_result(self) -> str | None:
         """Return the result of a task whose child has died after storing it."""
-        stored = stored_success(self._task, request.id, self._claim.created_at)
+        stored = self._stored_success()
         return stored and shown_result(stored.result)
 
     def _fail(self, error: BaseException) -> NoReturn:
