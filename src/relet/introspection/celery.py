@@ -83,6 +83,15 @@ def _is_applications(function: object) -> bool:
     return str(getattr(function, "__module__", "")).partition(".")[0] not in ("celery", "relet")
 
 
+def step_classes(celery: Any, blueprint: str) -> list[type]:
+    """Return the boot steps that the application has added, as classes or by name, and that can be imported."""
+    classes: list[object] = []
+    for step in celery.steps[blueprint]:
+        with suppress(ImportError, AttributeError, ValueError):
+            classes.append(_symbol_by_name(step))
+    return [each for each in classes if isinstance(each, type)]
+
+
 def task_registry(celery: Any) -> Any:
     """Return `celery.tasks`, without finalizing the application."""
     return celery._tasks
@@ -214,6 +223,16 @@ def report_lost(request: Any, error: Exception, *, may_requeue: bool) -> None:
         request.on_failure(info)
     else:
         task.backend.mark_as_failure(request.id, error, request=request._context, store_result=request.store_errors)
+
+
+def is_declaration_discarded() -> bool:
+    """Return whether kombu is declaring a queue only to create it, and drops the answer, as it does before a send."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_code is kombu.Queue._create_queue.__code__:
+            return frame.f_locals["self"].on_declared is None
+        frame = frame.f_back
+    return False
 
 
 # ── Inside Celery's own worker ──

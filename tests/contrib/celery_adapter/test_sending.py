@@ -9,6 +9,7 @@ import psycopg
 import pytest
 from celery import signals
 from celery.exceptions import TimeoutError as CeleryTimeoutError
+from kombu import Queue
 from kombu.common import Broadcast
 from starlette.testclient import TestClient
 
@@ -248,3 +249,42 @@ def test_closing_an_application_closes_its_connection(migrated_pg_url):
         celery.close()
 
         until(lambda: opened not in set(watcher.execute(others)))
+
+
+def test_backend_accepts_text_keys(shop):
+    backend = shop.celery.backend
+
+    backend.set("probe", "up")
+
+    assert (backend.get("probe"), backend.mget([b"probe", "other"])) == (b"up", [b"up", None])
+    backend.delete("probe")
+    assert backend.get(b"probe") is None
+
+
+def test_declaring_a_queue_counts_its_ready_jobs_and_its_workers(shop):
+    shop.tasks.add.delay(1, 2)
+    shop.tasks.add.apply_async((1, 2), countdown=3600)
+    reported = []
+    with shop.celery.connection() as connection:
+        channel = connection.default_channel
+        with shop.relet.worker(queues={"mail": 1}):
+            until(lambda: channel.queue_declare("mail", passive=True) == ("mail", 0, 1))
+
+            assert Queue("celery")(channel).queue_declare() == ("celery", 1, 0)
+        assert channel.queue_declare("mail") == ("mail", 0, 0)
+        Queue("celery", on_declared=lambda *counts: reported.append(counts))(channel).declare()
+
+    assert reported == [("celery", 1, 0)]
+
+
+def test_declaring_a_queue_asks_the_store_only_if_the_answer_is_used(tmp_path):
+    (tmp_path / "jobs.db").write_text("This is not a database.")
+    with (
+        Celery(relet=f"sqlite:///{tmp_path}/jobs.db", set_as_current=False) as celery,
+        celery.connection() as connection,
+    ):
+        queue = Queue("celery")(connection.default_channel)
+
+        assert queue.declare() == "celery"
+        with pytest.raises(ConnectionError):
+            queue.queue_declare()

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.adapter import Adapter
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import find_broker_features
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, marked_not_begun
 from relet.contrib.celery.interrupts import send_requested_signal
 from relet.contrib.celery.messages import unpack
@@ -91,6 +92,7 @@ class CeleryAdapter(Adapter):
     def findings(self) -> Findings:
         yield from find_unsupported(self.bridge)
         yield from find_pitfalls(self.bridge)
+        yield from find_broker_features(self._celery)
         if self.is_main_process or not self.has_loader:
             yield from find_missing_in_worker(self.bridge)
         if not self.has_loader:

@@ -18,6 +18,9 @@ from relet.runtime.clock import SECOND
 from relet.store.jobs.adapters import count_fields, take_lock
 from relet.store.port.adapters import celery_chord_key, counter_key
 
+Key = str | bytes
+"""Celery's own keys are bytes. Applications also pass text, which Redis accepts."""
+
 LAST_POSITION = 2**31
 CALLBACK_SHARE = 10
 """A wait spends at most one part in this many on the callback that looks for a failed parent."""
@@ -34,7 +37,7 @@ class _FirstWrite:
 _FIRST_WRITE: ContextVar[_FirstWrite] = ContextVar("relet_celery_first_write")
 
 
-def _first_write_of(key: bytes) -> _FirstWrite | None:
+def _first_write_of(key: Key) -> _FirstWrite | None:
     first = _FIRST_WRITE.get(None)
     return first if first and first.key == key else None
 
@@ -75,11 +78,11 @@ class Backend(backends.KeyValueStoreBackend):
             _FIRST_WRITE.reset(token)
         return store() if first.is_refused else stored
 
-    def get(self, key: bytes) -> bytes | None:
+    def get(self, key: Key) -> bytes | None:
         return None if _first_write_of(key) else self.mget([key])[0]
 
-    def mget(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        names = [key.decode() for key in keys]
+    def mget(self, keys: Sequence[Key]) -> list[bytes | None]:
+        names = [_key_name(key) for key in keys]
         found = self.read_stored(names)
         return [found.get(name) for name in names]
 
@@ -96,15 +99,15 @@ class Backend(backends.KeyValueStoreBackend):
         backend = result.backend if isinstance(result, results.AsyncResult) else None
         return isinstance(backend, Backend) and backend.app is self.app
 
-    def set(self, key: bytes, value: str | bytes) -> None:
+    def set(self, key: Key, value: str | bytes) -> None:
         keep_us = round(self.expires * SECOND) if self.expires else FOREVER_US
         if first := _first_write_of(key):
-            first.is_refused = not self._bridge.try_add(key.decode(), _to_text(value), keep_us)
+            first.is_refused = not self._bridge.try_add(_key_name(key), _to_text(value), keep_us)
         else:
-            self._bridge.put(key.decode(), _to_text(value), keep_us)
+            self._bridge.put(_key_name(key), _to_text(value), keep_us)
 
-    def delete(self, key: bytes) -> None:
-        self._bridge.delete(key.decode())
+    def delete(self, key: Key) -> None:
+        self._bridge.delete(_key_name(key))
 
     def wait_for_pending(self, result: Any, on_message: Callable[[Meta], object] | None = None, **options: Any) -> Any:
         """Wait for a result. As with Redis, `on_message` gets its states, and a failed parent raises its own error."""
@@ -269,6 +272,10 @@ class GroupResult(results.GroupResult):
 
 def _counted_keys(group: str) -> list[str]:
     return [celery_chord_key(group, "ended"), celery_chord_key(group, "added")]
+
+
+def _key_name(key: Key) -> str:
+    return key if isinstance(key, str) else key.decode()
 
 
 def _to_text(value: str | bytes) -> str:

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import warn_of_expiration
 from relet.contrib.celery.group_writer import current_writer, write_alone
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Route, Sending
 from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
-from relet.introspection.celery import exceptions, kombu_json, virtual
+from relet.introspection.celery import exceptions, is_declaration_discarded, kombu_json, virtual
 from relet.job.job import NewJob
+from relet.rules.monitoring.run_conditions import serves
+
+T = TypeVar("T")
 
 _BROKER_PROPERTIES = ("application_headers", "content_type", "content_encoding", "body_encoding", "delivery_tag")
 """What a broker's client adds to the properties of a message that it receives."""
@@ -28,12 +33,7 @@ class RedisStandIn:
 
     def llen(self, name: str) -> int:
         """Return the number of ready jobs in a queue. Raises ConnectionError if the store fails."""
-        try:
-            rows = self._bridge.read(lambda store: store.insights.queues())
-        except SchemaMismatch:  # Django runs the application's checks before it migrates.
-            return 0
-        except StoreError as error:
-            raise ConnectionError(str(error)) from error
+        rows = _read_rows(lambda: self._bridge.read(lambda store: store.insights.queues()))
         return sum(row.ready for row in rows if row.name == name)
 
     def lindex(self, name: str, index: int) -> None:
@@ -62,6 +62,8 @@ class Channel(virtual.Channel):
         if "task" not in message["headers"]:
             _refuse_unless_event(bridge.celery.conf, exchange)
             return
+        if "expiration" in message["properties"] and not message["headers"].get("expires"):
+            warn_of_expiration(message["headers"]["task"])
         sending = SENDING.get(None) or Sending(_call_in(message), has_new_id=False)
         commits_at_once = bridge.commits_at_once()
         if sending.has_new_id and commits_at_once:
@@ -81,8 +83,14 @@ class Channel(virtual.Channel):
             raise exceptions.OperationalError(str(error)) from error
 
     def queue_declare(self, queue: str = "", passive: bool = False, **_options: object) -> Any:
-        """Return the number of ready jobs if `passive` is set, which is how applications ask for a queue's length."""
-        return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue) if passive else 0, 0)
+        """Return the numbers of a queue's ready jobs and of its workers. Raises ConnectionError if the store fails."""
+        if (
+            not passive and is_declaration_discarded()
+        ):  # Sends, commands and starting workers must not wait for a count.
+            return virtual.base.queue_declare_ok_t(queue, 0, 0)
+        workers = _read_rows(self.bridge.app.workers.list)
+        consumers = sum(worker.state == "live" and serves(worker.queues, queue) for worker in workers)
+        return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue), consumers)
 
     def queue_purge(self, queue: str, **_options: object) -> int:
         return self.bridge.app.queues[queue].purge()
@@ -112,6 +120,16 @@ def store_in_queue(bridge: Bridge, received: Any, queue: str, idempotency_key: s
     route = Route(received.delivery_info.get("exchange") or "", received.delivery_info.get("routing_key") or "")
     stored = _to_message(message, queue, route, Sending(_call_in(message), has_new_id=False))
     write_alone(bridge, _to_job(bridge, stored, idempotency_key))
+
+
+def _read_rows(read: Callable[[], Sequence[T]]) -> Sequence[T]:
+    """Read for code that monitors a broker, and so expects a ConnectionError."""
+    try:
+        return read()
+    except SchemaMismatch:  # Django runs the application's checks before it migrates.
+        return []
+    except StoreError as error:
+        raise ConnectionError(str(error)) from error
 
 
 def _to_job(bridge: Bridge, message: Message, idempotency_key: str | None) -> NewJob:

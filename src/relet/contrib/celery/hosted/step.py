@@ -63,6 +63,9 @@ class ReletStep(bootsteps.StartStopStep):
         consumer.disable_rate_limits = True  # The store applies them, so that no claimed job waits here.
         watch_pool(consumer.pool)
         load_adapter(consumer.app)
+        for finding in self._adapter.findings():  # A consumer step may end the worker before this step starts.
+            if finding.level == "warning":
+                get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
         signals.worker_shutting_down.connect(self._on_shutdown_signal)
 
     @property
@@ -79,9 +82,6 @@ class ReletStep(bootsteps.StartStopStep):
         require_watched_pool(consumer)
         keep_sent_tasks(consumer.pool)
         self._prefetches = any(map(has_own_strategy, consumer.app.tasks.values()))
-        for finding in self._adapter.findings():
-            if finding.level == "warning":
-                get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
         consumer.connection.transport.attach(self.loop, self._follow_consumer)
         self.loop.resume()
 

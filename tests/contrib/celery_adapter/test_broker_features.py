@@ -1,0 +1,137 @@
+"""What `relet doctor`, a starting worker and a sender say about the features of RabbitMQ that do not carry over."""
+
+import re
+
+import pytest
+from celery.beat import ScheduleEntry
+from celery.bootsteps import ConsumerStep, StartStopStep
+from kombu import Exchange, Queue, binding
+
+from relet.contrib.celery import Celery
+from relet.contrib.celery.broker_features import find_broker_features
+from relet.operations.doctor.examine import has_fixable_warning
+from tests.contrib.celery_adapter.deployment import deployed
+from tests.support.waiting import WAIT_SECONDS
+
+
+@pytest.fixture
+def celery(tmp_path):
+    with Celery(relet=f"sqlite:///{tmp_path}/jobs.db", set_as_current=False) as app:
+        yield app
+
+
+def findings(celery):
+    found = list(find_broker_features(celery))
+    assert not has_fixable_warning(found)
+    return [f"{each.found}. Instead, {each.next}" for each in found]
+
+
+def queue(*args, **options):
+    return {"task_queues": [Queue("mail", *args, **options)]}
+
+
+def argument(name, value):
+    return queue(queue_arguments={name: value})
+
+
+REPORTED = {
+    "topic": (queue(Exchange("bus", "topic")), "exchange bus .* every sender"),
+    "fanout in a binding": (queue([binding(Exchange("all", "fanout"))]), "exchange all .* every sender"),
+    "default topic": ({"task_default_exchange_type": "topic"}, "exchange celery .* every sender"),
+    "exchange of others": ({"task_routes": {"a.*": {"exchange": "crm", "routing_key": "a"}}}, "exchange crm "),
+    "headers": (queue(Exchange("kinds", "headers")), "kinds has the type headers.*task_routes"),
+    "delays": (queue(Exchange("later", "x-delayed-message")), "later .*countdown="),
+    "alternate": (queue(Exchange("in", arguments={"alternate-exchange": "rest"})), "alternate-exchange of in.*queue="),
+    "ttl": (argument("x-message-ttl", 0), "x-message-ttl of the queue mail.*expires=.*countdown="),
+    "ttl option": (queue(message_ttl=2), "x-message-ttl of the queue mail.*expires="),
+    "length": (queue(max_length=2, max_length_bytes=9), "x-max-length, x-max-length-bytes of .*--max-wait"),
+    "dead letters": (argument("x-dead-letter-exchange", ""), "x-dead-letter-exchange .*on_dead"),
+    "one consumer": (argument("x-single-active-consumer", value=True), "mail.*--concurrency 1"),
+    "consumer priority": (queue(consumer_arguments={"x-priority": 5}), "x-priority .*RELET_TIER"),
+    "unknown": (argument("x-message-deduplication", value=True), "x-message-deduplication of the queue mail"),
+    "queue in a route": ({"task_routes": ([("a", {"queue": Queue("own", max_length=1)})],)}, "queue own"),
+    "expiration in a route": ({"task_routes": {"a.*": {"expiration": 5}}}, r"expiration= in calls of a\.\*,.*expires="),
+    "expiration in Beat": (
+        {"beat_schedule": {"often": {"task": "ping", "schedule": 5, "options": {"expiration": 5}}}},
+        "expiration= in calls of ping",
+    ),
+}
+
+
+@pytest.mark.parametrize(("settings", "pattern"), REPORTED.values(), ids=REPORTED)
+def test_feature_is_named_with_its_replacement(celery, settings, pattern):
+    celery.conf.update(settings)
+
+    (finding,) = findings(celery)
+
+    assert re.search(pattern, finding)
+
+
+def test_harmless_configuration_is_quiet(celery):
+    harmless = {
+        "x-queue-type": "quorum",
+        "x-queue-mode": "lazy",
+        "x-ha-policy": "all",
+        "x-single-active-consumer": False,
+    }
+    celery.conf.update(
+        task_queues=[Queue("mail", Exchange("mail"), "mail", queue_arguments=harmless, max_priority=9, expires=60)],
+        task_queue_max_priority=10,
+        beat_schedule={"often": ScheduleEntry(task="ping", schedule=5, app=celery)},
+        task_routes=[
+            {"a": "mail", "b": {"exchange": "mail", "expires": 5}, "c": {"exchange": "C.dq2", "routing_key": "a@b"}},
+            lambda *_args, **_options: pytest.fail("A router needs a real call."),
+        ],
+    )
+    celery.steps["consumer"].add(StartStopStep)
+
+    assert findings(celery) == []
+
+
+class Listener(ConsumerStep):
+    pass
+
+
+@pytest.mark.parametrize("step", [Listener, f"{__name__}:Listener"])
+def test_consumer_step_is_named(celery, step):
+    celery.steps["consumer"].add(step)
+
+    (finding,) = findings(celery)
+
+    assert re.search("Listener .*kombu.Connection", finding)
+
+
+def test_call_with_expiration_warns_once(celery, caplog):
+    celery.send_task("with.expires", expires=5)
+    for _ in range(2):
+        celery.send_task("with.expiration", expiration=5)
+
+    (line,) = [each.getMessage() for each in caplog.records if each.name == "relet.celery"]
+    assert re.search("expiration= in calls of with.expiration.*expires=", line)
+
+
+FEATURES = """
+import kombu
+from celery.bootsteps import ConsumerStep
+
+class Listener(ConsumerStep):
+    def get_consumers(self, channel):
+        return [kombu.Consumer(channel, [Queue("sensors")], callbacks=[print])]
+
+app.steps["consumer"].add(Listener)
+app.conf.task_queues.append(Queue("fresh", message_ttl=5))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_loader", [False, True], ids=["relet worker", "celery worker"])
+def test_doctor_and_worker_name_the_features(tmp_path, has_loader):
+    with deployed(tmp_path, f"sqlite:///{tmp_path}/jobs.db", has_loader=has_loader) as shop:
+        shop.extend(FEATURES)
+        with shop.worker(*(("-P", "solo") if has_loader else ("--burst",))) as worker:
+            worker.wait(WAIT_SECONDS)
+        doctor = shop.command("doctor", "-A", "shop", *["--strict"] * has_loader)
+
+    for output in (shop.log(), " ".join(doctor.split())):
+        for text in ("exchange news", "x-message-ttl of the queue fresh", "consumer step Listener"):
+            assert text in output
