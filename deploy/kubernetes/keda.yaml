@@ -1,6 +1,11 @@
-# KEDA scales the workers to the queue's demand. The API returns the desired number of workers, so the target is 1.
-# KEDA needs a token with the viewer role. Add it to the Secret that holds the store's URL:
-#     token=$(kubectl exec deploy/relet-web -- relet tokens add keda --role viewer --lasts 365d --quiet)
+# KEDA scales the workers to the demand. The API returns the desired number of workers, so the target is 1.
+#
+# First leave the number of workers to KEDA, or each deploy will fail or reset it. With Helm, set `worker.replicas: auto`
+# in your values. Without Helm, delete the line `replicas: 2` from your relet.yaml, change nothing else, and run:
+#     kubectl apply set-last-applied -f relet.yaml
+#
+# KEDA needs a token that can read only this estimate. Add it to the Secret that holds the store's URL:
+#     token=$(kubectl exec deploy/relet-web -- relet tokens add keda --role viewer --scope health.scale --lasts forever --quiet)
 #     kubectl patch secret relet --patch "{\"stringData\": {\"keda-token\": \"$token\"}}"
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
@@ -19,7 +24,7 @@ metadata:
 spec:
   scaleTargetRef:
     name: relet-worker
-  minReplicaCount: 2
+  minReplicaCount: 2 # With 0, due work starts a worker, but jobs in the outbox do not.
   maxReplicaCount: 10
   cooldownPeriod: 300
   fallback: # Applies while the API is unreachable.
@@ -29,7 +34,8 @@ spec:
     - type: metrics-api
       metadata:
         # Replace NAMESPACE by that of Relet's pods. KEDA sends this request from its own namespace.
-        url: http://relet-web.NAMESPACE.svc:8700/api/v1/scale?queue=default
+        # If these workers serve only one queue, add it: …/scale?queue=mail
+        url: http://relet-web.NAMESPACE.svc:8700/api/v1/scale
         valueLocation: wanted
         targetValue: "1"
         authMode: bearer

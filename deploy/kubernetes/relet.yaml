@@ -49,16 +49,25 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: run, mountPath: /run/relet}
+          resources:
+            limits:
+              memory: 512Mi
+            requests:
+              cpu: 50m
+              memory: 128Mi
           env:
             - name: RELET_URL
               valueFrom:
-                secretKeyRef: {name: relet, key: url}
-            - {name: RELET_GRACE, value: "30s"}
-            - {name: RELET_SLOTS, value: "10"}
-            - {name: FORWARDED_ALLOW_IPS, value: "127.0.0.1"}
+                secretKeyRef:
+                  key: url
+                  name: relet
+            - name: RELET_GRACE
+              value: 30s
+            - name: FORWARDED_ALLOW_IPS
+              value: 127.0.0.1
       containers:
         - name: web
-          args: [web, --host, 0.0.0.0, --auth, "on"]
+          args: ["web","--host","0.0.0.0","--auth","on"]
           image: relet:latest
           imagePullPolicy: IfNotPresent
           securityContext:
@@ -68,19 +77,22 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: run, mountPath: /run/relet}
-          env:
-            - name: RELET_URL
-              valueFrom:
-                secretKeyRef: {name: relet, key: url}
-            - {name: RELET_GRACE, value: "30s"}
-            - {name: RELET_SLOTS, value: "10"}
-            - {name: FORWARDED_ALLOW_IPS, value: "127.0.0.1"}
           resources:
             limits:
               memory: 512Mi
             requests:
               cpu: 50m
               memory: 128Mi
+          env:
+            - name: RELET_URL
+              valueFrom:
+                secretKeyRef:
+                  key: url
+                  name: relet
+            - name: RELET_GRACE
+              value: 30s
+            - name: FORWARDED_ALLOW_IPS
+              value: 127.0.0.1
           ports:
             - {name: http, containerPort: 8700}
           lifecycle:
@@ -161,22 +173,27 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: run, mountPath: /run/relet}
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 100m
+              memory: 256Mi
           env:
             - name: RELET_URL
               valueFrom:
-                secretKeyRef: {name: relet, key: url}
-            - {name: RELET_GRACE, value: "30s"}
-            - {name: RELET_SLOTS, value: "10"}
-            - {name: FORWARDED_ALLOW_IPS, value: "127.0.0.1"}
+                secretKeyRef:
+                  key: url
+                  name: relet
+            - name: RELET_GRACE
+              value: 30s
+            - name: FORWARDED_ALLOW_IPS
+              value: 127.0.0.1
       containers:
         - name: worker
-          # Runs one worker under a supervisor, which replaces the worker if it hangs.
+          # Runs one worker under a supervisor, which replaces the worker if it hangs. After SIGTERM, running jobs get
+          # the grace period to finish, and unfinished jobs are requeued.
           args: [up, --only, primary, --folder, /run/relet/up]
-          lifecycle:
-            # Drains the worker: running jobs get the grace period to finish, and unfinished jobs are requeued.
-            # SIGTERM alone has the same effect if it reaches the supervisor.
-            preStop:
-              exec: {command: [relet, up, stop, --folder, /run/relet/up]}
           image: relet:latest
           imagePullPolicy: IfNotPresent
           securityContext:
@@ -186,30 +203,53 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
             - {name: run, mountPath: /run/relet}
-          env:
-            - name: RELET_URL
-              valueFrom:
-                secretKeyRef: {name: relet, key: url}
-            - {name: RELET_GRACE, value: "30s"}
-            - {name: RELET_SLOTS, value: "10"}
-            - {name: FORWARDED_ALLOW_IPS, value: "127.0.0.1"}
           resources:
             limits:
               memory: 1Gi
             requests:
               cpu: 100m
               memory: 256Mi
+          env:
+            - name: RELET_URL
+              valueFrom:
+                secretKeyRef:
+                  key: url
+                  name: relet
+            - name: RELET_GRACE
+              value: 30s
+            - name: FORWARDED_ALLOW_IPS
+              value: 127.0.0.1
           startupProbe:
-            exec: {command: [relet, up, status, --ready, --folder, /run/relet/up]}
+            exec:
+              command:
+              - relet
+              - up
+              - status
+              - --ready
+              - --folder
+              - /run/relet/up
+            failureThreshold: 60
             periodSeconds: 5
             timeoutSeconds: 10
-            failureThreshold: 60
           readinessProbe:
-            exec: {command: [relet, up, status, --ready, --folder, /run/relet/up]}
+            exec:
+              command:
+              - relet
+              - up
+              - status
+              - --ready
+              - --folder
+              - /run/relet/up
             periodSeconds: 30
             timeoutSeconds: 10
-          livenessProbe: # Checks only the supervisor, which monitors the worker itself.
-            exec: {command: [relet, up, status, --folder, /run/relet/up]}
+          livenessProbe:
+            exec:
+              command:
+              - relet
+              - up
+              - status
+              - --folder
+              - /run/relet/up
             periodSeconds: 60
             timeoutSeconds: 30
 ---

@@ -17,11 +17,10 @@ from relet.formats.duration import to_us
 from relet.settings import Settings
 from relet.settings.table import TABLE
 from relet.supervise.config import programs
+from tests.deploy.chart import DEPLOY, EXAMPLES, deployment_specs, rendered
 from tests.docs.pages import ROOT, blocks_of
 from tests.docs.test_commands import flaw
-from tests.support.programs import require_program
 
-DEPLOY = Path(__file__).parents[2] / "deploy"
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")
 APP = DEPLOY / "docker" / "app"
 SETTINGS = {name for setting in TABLE for name in setting.env}
@@ -158,13 +157,6 @@ def test_every_deployed_dashboard_lets_the_user_set_the_trusted_proxy_addresses(
     assert "FORWARDED_ALLOW_IPS" in {one["name"] for one in web["env"]}
 
 
-def rendered(*options: str | Path) -> list[dict[str, Any]]:
-    """Return the resources that Helm renders from the chart."""
-    command = [require_program("helm"), "template", "relet", DEPLOY / "helm" / "relet", *options]
-    made = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    return [one for one in yaml.safe_load_all(made) if one]
-
-
 @pytest.mark.system
 def test_plain_kubernetes_manifests_match_the_rendered_helm_chart() -> None:
     assert sorted(map(str, rendered())) == sorted(map(str, resources()))
@@ -224,8 +216,7 @@ def test_documented_helm_values_route_the_ingress_and_service_monitor_to_the_web
 def deployments(values: str, folder: Path) -> dict[str, dict[str, Any]]:
     """Render the chart with these values, and return the spec of each Deployment."""
     (folder / "values.yaml").write_text(values, "utf-8")
-    made = rendered("-f", folder / "values.yaml")
-    return {one["metadata"]["name"]: one["spec"] for one in made if one["kind"] == "Deployment"}
+    return deployment_specs(rendered("-f", folder / "values.yaml"))
 
 
 @pytest.mark.system
@@ -272,8 +263,65 @@ def test_pod_settings_are_merged_with_those_of_the_chart(tmp_path: Path) -> None
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    "value", ["workerGroups.Mail.slots=1", "workerGroups.mail.slot=1", "podSpec.containers[0].name=a"]
+    "values", ["secretKey: uri", "env: [{name: RELET_URL, valueFrom: {secretKeyRef: {name: relet, key: uri}}}]"]
 )
-def test_helm_chart_refuses_values_that_cannot_work(value: str) -> None:
-    with pytest.raises(subprocess.CalledProcessError):
-        rendered("--set", value)
+def test_store_url_can_come_from_another_key_of_the_secret(tmp_path: Path, values: str) -> None:
+    for env in found(deployments(values, tmp_path), "env"):
+        (url,) = [one for one in env if one["name"] == "RELET_URL"]
+        assert url["valueFrom"] == {"secretKeyRef": {"name": "relet", "key": "uri"}}
+
+
+@pytest.mark.system
+def test_group_inherits_probes_only_with_the_command_that_they_fit(tmp_path: Path) -> None:
+    values = """
+    worker: {command: [celery, worker], startupProbe: {exec: {command: [ping]}}}
+    workerGroups:
+      same: {replicas: null}
+      own: {command: [other], livenessProbe: {exec: {command: [check]}}}
+      native: {program: mail, readinessProbe: {exec: {command: [check]}}}
+    """
+    made = deployments(values, tmp_path)
+    same, own, native = (
+        made[f"relet-worker-{name}"]["template"]["spec"]["containers"][0] for name in ("same", "own", "native")
+    )
+    assert list(found(same, "command")) == [["celery", "worker"], ["ping"]]
+    assert list(found(own, "command")) == [["other"], ["check"]]
+    assert native["args"][:3] == ["up", "--only", "mail"]
+    assert [command[0] for command in found(native, "command")] == ["relet", "check", "relet"]
+    assert "replicas" not in made["relet-worker-same"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("group", "is_singleton"),
+    [
+        ("{command: [celery, -A, proj, beat]}", True),
+        ("{command: [sh, -c, 'exec python -m celery -A proj worker -B']}", True),
+        ("{command: [./clock.sh], singleton: true}", True),
+        ("{command: [celery, -A, proj, worker, --without-heartbeat]}", False),
+        ("{command: [celery, -A, proj, worker, -Q, beat], singleton: false}", False),
+    ],
+)
+def test_beat_gets_one_pod_that_is_stopped_before_the_next(tmp_path: Path, group: str, is_singleton: bool) -> None:
+    spec = deployments(f"workerGroups: {{clock: {group}}}", tmp_path)["relet-worker-clock"]
+    assert (spec["replicas"], spec["strategy"].get("type")) == ((1, "Recreate") if is_singleton else (2, None))
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("value", "cause"),
+    [
+        ("workerGroups.Mail.slots=1", "Mail"),
+        ("workerGroups.mail.slot=1", "slot"),
+        ("worker.replicas=many", "replicas"),
+        ("podSpec.containers[0].name=a", "cannot replace the containers"),
+        ("workerGroups.beat.replicas=2", "Two pods of worker-beat"),
+        ("workerGroups.beat.replicas=null", "Two pods of worker-beat"),
+        ("worker.command={celery,worker,--beat}", "Two pods of worker "),
+        ("worker.command={celery,worker,--beat},worker.replicas=1,workerGroups.mail.replicas=1", "a second copy"),
+    ],
+)
+def test_helm_chart_refuses_values_that_cannot_work(value: str, cause: str) -> None:
+    with pytest.raises(subprocess.CalledProcessError) as refusal:
+        rendered("-f", EXAMPLES["celery"], "--set", value)
+    assert cause in refusal.value.stderr

@@ -5,13 +5,14 @@ imagePullPolicy: IfNotPresent
 # Secrets for pulling from a private registry, for example: [{name: registry}]
 imagePullSecrets: []
 
-# The name of your Secret whose key `url` holds the store's URL: postgresql://user:password@host/database
+# Your Secret, and its key that holds the store's URL: postgresql://user:password@host/database
 secret: relet
+secretKey: url
 
-# The number of seconds that running jobs get to finish when a pod is terminated.
+# The number of seconds that running jobs get to finish when a pod is terminated. Kubernetes kills it 45 seconds later.
 graceSeconds: 30
 
-# Extra environment variables for all containers, set directly or loaded from other sources:
+# Extra environment variables for all containers, set directly or loaded from other sources. `env` overrides the chart's own.
 #   env: [{name: RELET_LEASE, value: 30s}, {name: API_KEY, valueFrom: {secretKeyRef: {name: shop, key: api}}}]
 #   envFrom: [{secretRef: {name: shop}}]
 env: []
@@ -26,15 +27,28 @@ volumeMounts: [] # [{name: media, mountPath: /app/media}]
 worker:
   # The `relet up` worker program that each pod runs. If your relet.toml defines programs, name one of them.
   program: primary
+  # Another command to run instead, as in examples/celery.yaml. It gets SIGTERM, so a shell line must use `exec`.
+  command: []
+  # Kubernetes probes. The chart has its own for `program`, and none for `command`.
+  startupProbe: {}
+  readinessProbe: {}
+  livenessProbe: {}
+  # With `auto` or null, an autoscaler sets the number. That also works for `web`.
   replicas: 2
-  slots: 10
+  # How many jobs a Relet worker runs at once. By default, your application decides.
+  # slots: 10
+  # Whether there is only one pod, which a deploy stops before it starts the next. By default, that is so if `command`
+  # runs Celery's Beat. Set it if a script or a `program` does.
+  # singleton: true
   podAnnotations: {}
+  # These also apply to the init container.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
 
 # Further Deployments of workers, by name. Each takes the keys of `worker`, and inherits the values that it leaves out.
 # Its `program` is its name by default: {mailer: {replicas: 1, slots: 50}}
+# A group that names a `program` or a `command` inherits neither the command nor the probes.
 workerGroups: {}
 
 web:

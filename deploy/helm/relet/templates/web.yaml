@@ -1,10 +1,6 @@
-apiVersion: apps/v1
-kind: Deployment
-metadata:
-  name: {{ .Release.Name }}-web
-  labels: {{- include "relet.labels" . | nindent 4 }}
-spec:
-  replicas: {{ .Values.web.replicas }}
+{{- $deployment := dict "root" . "name" (print .Release.Name "-web") "replicas" .Values.web.replicas }}
+{{- $suffix := include "relet.containerSuffix" $deployment }}
+{{- include "relet.deployment" $deployment }}
   selector:
     matchLabels: {{- include "relet.labels" . | nindent 6 }}
       app.kubernetes.io/component: web
@@ -16,10 +12,10 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      {{- $pod := dict "Values" .Values "group" .Values.web "stopSeconds" 30 }}
+      {{- $pod := dict "Values" .Values "group" .Values.web "stopSeconds" 30 "suffix" $suffix }}
       {{- include "relet.pod" $pod | nindent 6 }}
       containers:
-        - name: web
+        - name: web{{ $suffix }}
           {{- $args := splitList " " "web --host 0.0.0.0 --auth on" }}
           {{- with .Values.web.rootPath }}
           {{- $args = concat $args (list "--root-path" .) }}
@@ -38,7 +34,6 @@ spec:
           {{- end }}
           args: {{ toJson $args }}
           {{- include "relet.container" $pod | nindent 10 }}
-          resources: {{- toYaml .Values.web.resources | nindent 12 }}
           ports:
             - {name: http, containerPort: 8700}
           lifecycle:
