@@ -18,7 +18,7 @@ class CommandEntry(NamedTuple):
 COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("demo", "demo", "kill a worker while it works, and prove that nothing was lost"),
     CommandEntry("init", "setup.init", "write a starter app and relet.toml here; overwrites nothing"),
-    CommandEntry("import", "setup.celery_import", "convert the schedules of a Celery app"),
+    CommandEntry("import", "setup.celery_import", "take over the waiting tasks or the schedules of a Celery app"),
     CommandEntry("up", "processes.up", "run workers and the web server under a supervisor that restarts them"),
     CommandEntry("worker", "processes.worker", "run a worker, which takes jobs from the queues and executes them"),
     CommandEntry("web", "processes.web", "serve the HTTP API and the dashboard"),

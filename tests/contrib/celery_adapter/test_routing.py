@@ -3,7 +3,6 @@
 from collections import Counter
 from types import SimpleNamespace
 
-import kombu
 import pytest
 from celery import chord, group
 from kombu import Queue, binding
@@ -12,7 +11,6 @@ from relet.contrib.celery import Celery
 from relet.contrib.celery.hosted.pool import PoolCall, PoolJob
 from relet.contrib.celery.messages import Route
 from relet.contrib.celery.run import CURRENT_RUN
-from relet.contrib.celery.transport import store_in_queue
 from relet.errors import UsageError
 from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import deployed, value
@@ -68,18 +66,6 @@ def test_repeated_run_sends_a_step_to_all_its_queues_once(celery):
         CURRENT_RUN.reset(token)
 
     assert sorted(each.queue for each in stored_messages(celery, "step")) == ["audit", "orders"]
-
-
-def test_received_message_is_stored_without_routing(celery):
-    with kombu.Connection("memory://") as connection:
-        celery.send_task("work", [1], task_id="moved", queue="orders", connection=connection, compression="gzip")
-        received = Queue("orders")(connection).get(no_ack=True)
-
-    for _ in range(2):
-        store_in_queue(celery.relet_adapter.bridge, received, "audit", "ab" * 16)
-
-    (stored,) = stored_messages(celery, "moved")
-    assert (stored.queue, stored.route, stored.delivered(celery).payload[0]) == ("audit", ("bus", "order.*"), [1])
 
 
 APPLICATION = """

@@ -10,9 +10,7 @@ from celery.utils.nodenames import worker_direct
 from kombu import Exchange, Queue, binding
 
 from relet.contrib.celery import Celery
-from relet.contrib.celery.transport import store_in_queue
-from tests.contrib.celery_adapter.routing_cases import BUS, CASES, NODE, send_to_relet, settings, stored_messages, to
-from tests.support.waiting import until
+from tests.contrib.celery_adapter.routing_cases import BUS, CASES, NODE, send_to_relet, settings, to
 
 pytestmark = pytest.mark.system
 
@@ -146,17 +144,3 @@ def test_random_calls_reach_the_same_queues(both, seed):
                 counts.add(len(arrived))
 
     assert counts >= {0, 1, 2, 3}
-
-
-@pytest.mark.parametrize("options", [{}, {"compression": "gzip"}, {"serializer": "pickle"}])
-def test_received_message_is_stored_in_one_queue_with_its_route(both, options):
-    with both(lambda: settings() | {"accept_content": ["json", "pickle"]}) as (broker, switched):
-        result = broker.app.send_task("work", [1, "é"], **to(BUS, "order.paid"), **options)
-        received = until(lambda: dict(broker.take()).get("orders"))
-
-        store_in_queue(switched.relet_adapter.bridge, received, "orders")
-
-        (stored,) = stored_messages(switched, result.id)
-        assert (stored.queue, stored.route) == ("orders", ("bus", "order.paid"))
-        assert list(stored.delivered(switched).payload[0]) == [1, "é"]
-        assert "application_headers" not in stored.properties

@@ -21,6 +21,7 @@ import msgspec
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_message_flags
+from relet.cli.setup import celery_broker
 from relet.codec import encode_by_name
 from relet.errors import UsageError
 from relet.formats.names import queue_name, task_name
@@ -35,10 +36,10 @@ _SUPPORTED_OPTIONS = ("queue", "expires", "time_limit")
 
 
 def configure(parser: Parser) -> None:
-    celery = (
-        Subcommands(parser)
-        .add("celery", "print Celery's beat_schedule as schedules; changes nothing")
-        .set_handler(run_celery)
+    commands = Subcommands(parser)
+    celery_broker.configure(commands.add("broker", "move a Celery app's waiting tasks from RabbitMQ or Redis"))
+    celery = commands.add("celery", "print Celery's beat_schedule as schedules; changes nothing").set_handler(
+        run_celery
     )
     celery.add_argument("-A", "--app", required=True, metavar="MODULE[:ATTR]", help="the Celery app, as for celery -A")
     add_message_flags(celery.add_argument_group("output"))

@@ -21,9 +21,6 @@ from relet.rules.monitoring.run_conditions import serves
 
 T = TypeVar("T")
 
-_BROKER_PROPERTIES = ("application_headers", "content_type", "content_encoding", "body_encoding", "delivery_tag")
-"""What a broker's client adds to the properties of a message that it receives."""
-
 
 class RedisStandIn:
     """Takes the place of the Redis client that applications get from a channel to look at a queue."""
@@ -70,10 +67,10 @@ class Channel(virtual.Channel):
             message["properties"][NEW_ID] = True
         run = CURRENT_RUN.get(None)
         if run is not None and sending.stays_in_queue:
-            copies = [_to_message(message, run.claim.queue, run.route, sending)]
+            copies = [to_message(message, run.claim.queue, run.route, sending)]
         else:
             route = Route(exchange or "", routing_key or "")
-            copies = [_to_message(message, queue, route, sending) for queue in bound_queues(bridge.celery, route)]
+            copies = [to_message(message, queue, route, sending) for queue in bound_queues(bridge.celery, route)]
         keys = [run.next_steps.key_of(copy) if run and run.next_steps else None for copy in copies]
         try:
             if run is None or run.bridge is not bridge or not run.intercept(copies):
@@ -102,24 +99,6 @@ class Transport(virtual.Transport):
     Channel = Channel
     driver_type = "relet"
     driver_name = "relet"
-
-
-def store_in_queue(bridge: Bridge, received: Any, queue: str, idempotency_key: str | None = None) -> None:
-    """Store a `kombu.Message` from a broker in this queue, without routing it. Its task sees the original route.
-
-    Raises StoreError, UsageError and PayloadError.
-    """
-    message = {
-        "body": received.body if isinstance(received.body, str) else bytes(received.body),
-        # kombu has already decompressed the body.
-        "headers": {name: value for name, value in received.headers.items() if name != "compression"},
-        "properties": {name: value for name, value in received.properties.items() if name not in _BROKER_PROPERTIES},
-        "content-type": received.content_type,
-        "content-encoding": received.content_encoding,
-    }
-    route = Route(received.delivery_info.get("exchange") or "", received.delivery_info.get("routing_key") or "")
-    stored = _to_message(message, queue, route, Sending(_call_in(message), has_new_id=False))
-    write_alone(bridge, _to_job(bridge, stored, idempotency_key))
 
 
 def _read_rows(read: Callable[[], Sequence[T]]) -> Sequence[T]:
@@ -157,7 +136,8 @@ def _call_in(message: dict[str, Any]) -> Call:
     return args, kwargs
 
 
-def _to_message(message: dict[str, Any], queue: str, route: Route, sending: Sending) -> Message:
+def to_message(message: dict[str, Any], queue: str, route: Route, sending: Sending) -> Message:
+    """Convert a message in the form in which kombu publishes it."""
     body = message["body"]
     properties = {name: value for name, value in message["properties"].items() if _is_kept(name, value)}
     return Message(

@@ -1,0 +1,158 @@
+"""Move the waiting tasks of a Celery application from its old broker into the store.
+
+A message is removed from the broker only after its job is committed. The job has an idempotency key that is made from the
+message, so a move that is interrupted in between can be run again.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from hashlib import sha256
+from typing import Any, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.canvas import index_relatives, related_ids
+from relet.contrib.celery.jobs import build_job
+from relet.contrib.celery.messages import Message, Route, Sending
+from relet.contrib.celery.old_broker import OldBroker, Taken
+from relet.contrib.celery.routing import is_broadcast
+from relet.contrib.celery.transport import to_message
+from relet.errors import UsageError
+from relet.formats.textsafe import describe
+from relet.introspection.celery import kombu_errors, routes, saferepr
+from relet.job.idempotency import key_digest
+from relet.job.job import NewJob
+
+BATCH = 100
+MAX_REASONS = 5
+
+_BROKER_PROPERTIES = ("application_headers", "content_type", "content_encoding", "body_encoding", "delivery_tag")
+"""What a broker's client adds to the properties of a message that it receives."""
+
+
+class QueueMove(msgspec.Struct):
+    """What has become of the messages of one queue."""
+
+    queue: str
+    found: int
+    """The messages that were waiting when the move began."""
+    moved: int = 0
+    repeats: int = 0
+    """The messages that were only removed, because their jobs already existed."""
+    left: int = 0
+    """The messages that are still in the broker's queue, including those that have arrived since."""
+    refused: Counter[str] = msgspec.field(default_factory=Counter[str])
+    """The numbers of the messages that cannot become jobs, by reason."""
+
+
+def named_queues(celery: Any) -> list[str]:
+    """Return the queues that the application names in its settings, its routes, its tasks and its periodic tasks."""
+    options: list[Mapping[str, Any]] = [entry.get("options") or {} for entry in celery.conf.beat_schedule.values()]
+    options += [{"queue": getattr(task, "queue", None)} for task in celery.tasks.values()]
+    # Router functions have added their queues to `amqp.queues` when Relet routed the tasks to declare them.
+    named = [*celery.amqp.queues.values(), *(each.get("queue") for each in (*options, *_listed_routes(celery)))]
+    return sorted({str(getattr(queue, "name", queue)) for queue in named if queue and not is_broadcast(queue)})
+
+
+def _listed_routes(celery: Any) -> Iterator[Mapping[str, Any]]:
+    """Yield the routes of `task_routes`, which may also be for tasks that only `send_task` names."""
+    for router in celery.amqp.routes:
+        if isinstance(router, routes.MapRoute):
+            for route in (*router.map.values(), *router.patterns.values()):
+                yield cast("Mapping[str, Any]", route) if isinstance(route, Mapping) else {"queue": route}
+
+
+def move_queue(bridge: Bridge, broker: OldBroker, move: QueueMove, on_progress: Callable[[], object]) -> None:
+    """Move as many messages as `move` has found, and count them in it. Raises StoreError and the broker's errors."""
+    remaining = move.found
+    try:
+        while remaining > 0 and (taken := broker.take(move.queue, min(BATCH, remaining))):
+            remaining -= len(taken)
+            _move_batch(bridge, broker, move, taken)
+            on_progress()
+    finally:
+        broker.give_back(move.queue)
+    move.left = max(broker.count(move.queue), move.refused.total())  # RabbitMQ counts returned messages a little late.
+
+
+def _move_batch(bridge: Bridge, broker: OldBroker, move: QueueMove, batch: list[Taken]) -> None:
+    jobs: list[NewJob] = []
+    stored: list[Taken] = []
+    for taken in batch:
+        try:
+            jobs.append(_job_for(bridge, received_message(bridge.celery, taken.message, move.queue)))
+        except Exception as error:  # noqa: BLE001  a message may contain anything, and pickle may raise anything
+            reason = _reason(error)
+            move.refused[reason if reason in move.refused or len(move.refused) < MAX_REASONS else "other reasons"] += 1
+        else:
+            stored.append(taken)
+    if not jobs:
+        return
+    answers = bridge.app._write_jobs(jobs, None)
+    created = [job for job, (_, is_new) in zip(jobs, answers, strict=True) if is_new]
+    if related := [job for job in created if job.options.related_ids]:
+        index_relatives(bridge, related)
+    broker.remove(stored)
+    move.moved += len(created)
+    move.repeats += len(jobs) - len(created)
+
+
+def _reason(error: Exception) -> str:
+    """Describe a refusal. The text of any other error could quote the message's arguments."""
+    if isinstance(error, UsageError):
+        return str(error).partition(". Nothing was")[0]
+    if isinstance(error, kombu_errors.ContentDisallowed):
+        return describe(error)
+    return f"The message cannot be decoded ({type(error).__name__})"
+
+
+def received_message(celery: Any, received: Any, queue: str) -> Message:
+    """Convert kombu's message for one queue, without routing it. Raises whatever decoding it raises."""
+    if received is None or not {"task", "id"} <= received.headers.keys():
+        raise UsageError("The message is not a Celery task of protocol 2")
+    raw = {
+        "body": received.body if isinstance(received.body, str) else bytes(received.body),
+        # kombu has already decompressed the body.
+        "headers": {name: value for name, value in received.headers.items() if name != "compression"},
+        "properties": {name: value for name, value in received.properties.items() if name not in _BROKER_PROPERTIES},
+        "content-type": received.content_type,
+        "content-encoding": received.content_encoding,
+    }
+    route = Route(received.delivery_info.get("exchange") or "", received.delivery_info.get("routing_key") or "")
+    message = to_message(raw, queue, route, Sending(((), {}), has_new_id=False))
+    args, kwargs, canvas = message.delivered(celery).payload
+    message.call = args, kwargs
+    message.related_ids = related_ids({**(canvas or {}), "group_id": message.headers.get("group")})
+    message.properties |= _concealing_reprs(celery, message)
+    return message
+
+
+def _concealing_reprs(celery: Any, message: Message) -> dict[str, str]:
+    """Return the options `argsrepr` and `kwargsrepr`, if the sender may have given them to hide the arguments.
+
+    RabbitMQ keeps only the headers of those names, which Celery otherwise fills in by itself.
+    """
+    args, kwargs = message.call
+    usual = {
+        "argsrepr": [saferepr(kind(args), celery.amqp.argsrepr_maxsize) for kind in (tuple, list)],
+        "kwargsrepr": [saferepr(kwargs, celery.amqp.kwargsrepr_maxsize)],
+    }
+    return {name: text for name, texts in usual.items() if (text := message.headers.get(name)) not in (None, *texts)}
+
+
+def _job_for(bridge: Bridge, message: Message) -> NewJob:
+    """Build a message's job. An application may give one id to several calls, so their bodies and times count too."""
+    headers = message.headers
+    identity = (
+        message.queue,
+        headers["id"],
+        headers.get("retries"),
+        headers.get("eta"),
+        sha256(message.body).hexdigest(),
+    )
+    key = key_digest(headers["task"], f"moved {identity}").hex()
+    return replace(build_job(bridge, headers["task"], message), idempotency_key=key)
