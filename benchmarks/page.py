@@ -30,7 +30,7 @@ COMMANDS = {
 """The modules to run, with their arguments. Each saves its tables to the file that `--tables` names."""
 OTHER_PAGES = {"headlines": README, "storage": PRODUCTION, "peer-context": ROOT / "benchmarks" / "peers" / "README.md"}
 """The pages of the tables that are not on the page of benchmarks."""
-PROGRAMS = ("redis-server", "etcd", "node")
+PROGRAMS = ("redis-server", "rabbitmq-server", "etcd", "node")
 
 
 def main() -> int:

@@ -1,4 +1,4 @@
-"""Apply the same faults to Celery on Redis and on Relet, and print what has become of the tasks: `make bench-faults`.
+"""Apply the same faults to Celery on Redis, RabbitMQ and Relet, and print what has become of the tasks: `make bench-faults`.
 
 The trials mostly wait, so several run at once. Each has its own server.
 """
@@ -10,7 +10,7 @@ import math
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version
 from typing import NamedTuple
@@ -28,12 +28,13 @@ from relet import __version__
 from relet.records.formatting import plural
 from tests.support.pages import README, ROOT, between_marks
 from tests.support.postgres import PostgresServer, PostgresUnavailable
+from tests.support.rabbitmq import RABBITMQ_PROGRAMS, rabbitmq_version
 
 PAGE = ROOT / "docs" / "reference" / "celery-faults.md"
 LOGS = ROOT / "build" / "faults"
-PROGRAMS = ("redis-server", "redis-cli")
-README_FAULTS = ("kill", "deploy-kill", "freeze")
-"""The rows that the README repeats. They include one in which Relet is worse."""
+PROGRAMS = ("redis-server", "redis-cli", *RABBITMQ_PROGRAMS)
+README_FAULTS = ("kill", "kill-host", "freeze")
+"""The rows that the README repeats. They include those in which Relet is worse."""
 
 
 class Column(NamedTuple):
@@ -46,8 +47,10 @@ class Column(NamedTuple):
         return f"{self.broker}, {'`acks_late`' if self.acks_late else 'default'}"
 
 
-COLUMNS = tuple(Column(broker, acks_late) for acks_late in (False, True) for broker in ("Redis", "Relet"))
-README_COLUMNS = COLUMNS[:2]
+BROKERS = ("Redis", "RabbitMQ", "Relet")
+DEFAULT_COLUMNS = tuple(Column(broker, acks_late=False) for broker in BROKERS)
+LATE_COLUMNS = tuple(Column(broker, acks_late=True) for broker in BROKERS)
+COLUMNS = (*DEFAULT_COLUMNS, *LATE_COLUMNS)
 
 
 def main() -> int:
@@ -70,13 +73,13 @@ def main() -> int:
         return 1
     finally:
         pool.shutdown(cancel_futures=True)  # The running trials end their own processes.
-    table = format_table(results)
+    names = args.faults or FAULTS
+    table = "\n\n".join(format_table(results, names, columns) for columns in (DEFAULT_COLUMNS, LATE_COLUMNS))
     print(introduction, table, sep="\n\n")
     if args.write:
         between_marks(PAGE, introduction, "conditions")
         between_marks(PAGE, table, "faults")
-        excerpt = {(name, column): results[name, column] for name in README_FAULTS for column in README_COLUMNS}
-        between_marks(README, format_table(excerpt), "faults")
+        between_marks(README, format_table(results, README_FAULTS, DEFAULT_COLUMNS), "faults")
     return 0
 
 
@@ -90,7 +93,7 @@ def _parse_args() -> argparse.Namespace:
     if args.at_once < 1:
         parser.error("--at-once must be at least 1")
     if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
-        parser.error(f"these programs are not on the PATH: {', '.join(missing)}. Install Redis, and try again.")
+        parser.error(f"these programs are not on the PATH: {', '.join(missing)}. `.ci/install-programs` installs them.")
     return args
 
 
@@ -98,11 +101,12 @@ def _describe_run(environment: Environment, at_once: int) -> str:
     celery = environment.version(CELERY, "celery")
     if celery != version("celery"):
         raise BenchmarkFailed(
-            f"Redis would get Celery {celery}, and Relet {version('celery')}. Pin the same version in constraints.txt "
+            f"The brokers would get Celery {celery}, and Relet {version('celery')}. Pin the same version in constraints.txt "
             "and in benchmarks/peers/requirements-everyday.txt."
         )
     with PostgresServer.launch() as server:
-        software = {"Redis": redis_version("redis-server"), "Celery": celery, "Relet": __version__}
+        software = {"Redis": redis_version("redis-server"), "RabbitMQ": rabbitmq_version()}
+        software |= {"Celery": celery, "Relet": __version__}
         text = caption("make bench-faults", conditions(server, environment) | software)
     return f"{text} Each cell is one trial, and up to {at_once} trials ran at the same time."
 
@@ -117,11 +121,10 @@ def _run_trial(name: str, column: Column, environment: Environment) -> Result:
     return result
 
 
-def format_table(results: Mapping[tuple[str, Column], Result]) -> str:
-    """Return a Markdown table with a row for each fault."""
-    columns = dict.fromkeys(column for _, column in results)
+def format_table(results: Mapping[tuple[str, Column], Result], names: Iterable[str], columns: Sequence[Column]) -> str:
+    """Return a Markdown table with a row for each of these faults."""
     lines = [f"| Fault | {' | '.join(map(str, columns))} |", "|---" * (len(columns) + 1) + "|"]
-    for name in dict.fromkeys(name for name, _ in results):
+    for name in names:
         cells = (format_cell(FAULTS[name], results[name, column]) for column in columns)
         lines.append(f"| {FAULTS[name].title} | {' | '.join(cells)} |")
     return "\n".join(lines)

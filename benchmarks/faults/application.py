@@ -22,6 +22,7 @@ from celery import Celery, signals
 SEND_EVERY_SECONDS = 0.5
 
 app = Celery("application", broker=os.environ["FAULTS_BROKER"])
+app.conf.broker_transport_options = {"confirm_publish": True}  # Only RabbitMQ has this option.
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = "FAULTS_ACKS_LATE" in os.environ
 
 

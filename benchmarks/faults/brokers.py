@@ -1,4 +1,4 @@
-"""The two brokers, each with a private server that a trial can stop and start."""
+"""The three brokers, each with a private server that a trial can stop and start."""
 
 from __future__ import annotations
 
@@ -12,14 +12,19 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
 
+import kombu
+
 from benchmarks.faults.ledger import Stored
 from benchmarks.peers.redis_server import RedisServer
 from relet import App
 from relet.store.schema import bring_up_to_date
 from tests.support.postgres import PostgresServer
+from tests.support.rabbitmq import RabbitServer
 
 OUTAGE_GRACE = "1h"
 MAX_JOBS = 1000
+
+Server = RedisServer | RabbitServer | PostgresServer
 
 
 class Broker(Protocol):
@@ -28,7 +33,9 @@ class Broker(Protocol):
     python: str
     """The interpreter that has Celery and the broker's client."""
     variables: dict[str, str]
-    server: RedisServer | PostgresServer
+    server: Server
+    shows_held_tasks: bool
+    """Whether `stored` may be called while workers run."""
 
     def stored(self) -> Stored:
         """Return the tasks that the broker still has."""
@@ -37,6 +44,8 @@ class Broker(Protocol):
 
 class RedisBroker:
     """Redis with an append-only file."""
+
+    shows_held_tasks = True
 
     def __init__(self, server: RedisServer, python: Path) -> None:
         self.python = str(python)
@@ -54,8 +63,27 @@ class RedisBroker:
         return [json.loads(line) for line in output.splitlines() if line]
 
 
+class RabbitBroker:
+    """RabbitMQ with a durable classic queue. The application waits for publisher confirms."""
+
+    shows_held_tasks = False
+
+    def __init__(self, server: RabbitServer, python: Path) -> None:
+        self.python = str(python)
+        self.server = server
+        self.variables = {"FAULTS_BROKER": server.url}
+
+    def stored(self) -> Stored:
+        """Return the tasks in the queue. Those that no worker had acknowledged are back there once the workers are gone."""
+        with kombu.Connection(self.server.url) as connection:
+            messages = iter(kombu.Queue("celery")(connection).get, None)
+            return Stored({message.headers["id"] for message in messages})
+
+
 class ReletBroker:
     """Relet on PostgreSQL, through its loader."""
+
+    shows_held_tasks = True
 
     def __init__(self, server: PostgresServer, *, acks_late: bool) -> None:
         self.python = sys.executable
@@ -77,17 +105,20 @@ class ReletBroker:
 
 
 @contextmanager
-def open_broker(name: str, home: Path, redis_python: Path, *, acks_late: bool) -> Iterator[Broker]:
-    """Start the server of "Redis" or of "Relet" for the duration of the block."""
+def open_broker(name: str, home: Path, peer_python: Path, *, acks_late: bool) -> Iterator[Broker]:
+    """Start the server of "Redis", "RabbitMQ" or "Relet" for the duration of the block."""
     if name == "Redis":
         with RedisServer("redis-server", home) as redis:
-            yield RedisBroker(redis, redis_python)
+            yield RedisBroker(redis, peer_python)
+    elif name == "RabbitMQ":
+        with RabbitServer(home) as rabbitmq:
+            yield RabbitBroker(rabbitmq, peer_python)
     else:
         with PostgresServer.launch() as postgres:
             yield ReletBroker(postgres, acks_late=acks_late)
 
 
-def stop_for(server: RedisServer | PostgresServer, seconds: float) -> None:
+def stop_for(server: Server, seconds: float) -> None:
     """Shut a server down cleanly, and start it again. Its port refuses connections meanwhile."""
     server.stop()
     with socket.socket() as placeholder:  # Another trial could otherwise be given the port.

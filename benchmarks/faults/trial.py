@@ -15,7 +15,7 @@ from threading import Event, Thread
 from typing import NamedTuple
 
 from benchmarks.faults.brokers import Broker
-from benchmarks.faults.ledger import Entry, Fate, Result, evaluate, read_ledger
+from benchmarks.faults.ledger import Entry, Fate, Result, Stored, evaluate, read_ledger
 from benchmarks.peers.deployment import BenchmarkFailed
 from benchmarks.testbed import wait_for
 
@@ -77,7 +77,7 @@ class Trial:
             self._signal("stop")
             if sender.wait(START_SECONDS):
                 raise BenchmarkFailed(f"the sender has failed. See {self._home / 'sender.log'}")
-            return self._observe(fault_end)
+            self._await_outcome(fault_end)
         finally:
             self._is_over.set()
             if supervisor.is_alive():
@@ -85,6 +85,8 @@ class Trial:
             for process in self._processes:
                 signal_group(process, signal.SIGKILL)
                 process.wait()
+        time.sleep(2)  # The broker needs a moment to take back what the workers held.
+        return self._evaluate(self.broker.stored(), fault_end)
 
     def entries(self, event: str, prefix: str = "") -> list[Entry]:
         """Return the ledger's entries of this event, for the names that begin with `prefix`."""
@@ -109,14 +111,15 @@ class Trial:
         time.sleep(STREAM_BEFORE_SECONDS + random.random())  # The fault must not be in step with the stream.
         return sender
 
-    def _observe(self, fault_end: float) -> Result:
-        while True:
-            stored = self.broker.stored()
+    def _await_outcome(self, fault_end: float) -> None:
+        while time.time() < fault_end + OBSERVE_SECONDS:
+            stored = self.broker.stored() if self.broker.shows_held_tasks else Stored(())
             time.sleep(2)  # A task that has just left the broker needs a moment to appear in the ledger.
-            result = evaluate(read_ledger(self._home / "ledger"), stored, fault_end, self._restarts)
-            is_settled = not stored.unfinished and Fate.LOST not in result.fates
-            if is_settled or time.time() > fault_end + OBSERVE_SECONDS:
-                return result
+            if not stored.unfinished and Fate.LOST not in self._evaluate(stored, fault_end).fates:
+                return
+
+    def _evaluate(self, stored: Stored, fault_end: float) -> Result:
+        return evaluate(read_ledger(self._home / "ledger"), stored, fault_end, self._restarts)
 
     def _re_start_workers(self) -> None:
         while not self._is_over.wait(0.5):

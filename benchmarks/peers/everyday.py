@@ -1,6 +1,7 @@
 """Compare Relet with PGQueuer, Celery and Dramatiq on everyday work: default settings, and jobs that arrive one by one.
 
-A second table has real work: models, child processes and chunks. Celery and Dramatiq need the program `redis-server`.
+A second table has real work: models, child processes and chunks. Celery and Dramatiq need the programs of Redis and
+RabbitMQ.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from benchmarks.peers.report import caption, conditions, write
 from benchmarks.peers.systems import System
 from tests.support.pages import add_tables_flag, save_tables
 from tests.support.postgres import PostgresServer, PostgresUnavailable
+from tests.support.rabbitmq import rabbitmq_version
 
-TIME_LIMIT_FACTOR = 190
+TIME_LIMIT_FACTOR = 220
 """No round starts that would end later than this multiple of `--seconds`."""
 TABLES = ("everyday", "real-work")
 """The names of the tables, which are also their marks in the manual."""
@@ -37,6 +39,7 @@ SIDES = {
     systems.RELET: (_SYNCED, "runs again"),
     systems.PGQUEUER: (_SYNCED, "runs again"),
     systems.CELERY: (_EVERY_SECOND, "is lost"),
+    systems.CELERY_ON_RABBITMQ: ("confirmed by the broker when the enqueue returns", "is lost"),
     systems.DRAMATIQ: (_EVERY_SECOND, "runs again"),
     systems.RELET_ON_SQLITE: (_SYNCED, "runs again"),
 }
@@ -79,10 +82,10 @@ def main() -> int:
         return 1
     tables: dict[str, str] = {}
     if samples:
+        run_conditions["RabbitMQ"] = rabbitmq_version()
         run_conditions["rounds"] = str(min(map(len, samples.values())))
-        tables["software"] = (
-            f"The servers were PostgreSQL {run_conditions['PostgreSQL']} and Redis {run_conditions['Redis']}."
-        )
+        servers = "The servers were PostgreSQL {PostgreSQL}, Redis {Redis} and RabbitMQ {RabbitMQ}."
+        tables["software"] = servers.format_map(run_conditions)
         tables["everyday"] = f"{_speed_table(samples)}\n\n{_durability_table(environment)}"
         tables["headlines"] = _headline_table(samples)
     if figures:
@@ -109,6 +112,8 @@ def _parse_args() -> argparse.Namespace:
         parser.error("--rounds must be at least 1, and --seconds at least 0.1")
     if shutil.which(args.redis) is None:
         parser.error(f"{args.redis} was not found. Install it (apt-get install redis-server), or name it with --redis.")
+    if args.only != "real-work" and shutil.which("rabbitmq-server") is None:
+        parser.error("rabbitmq-server was not found. `.ci/install-programs` installs it.")
     return args
 
 

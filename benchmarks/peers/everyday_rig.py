@@ -19,6 +19,7 @@ from benchmarks.peers.redis_server import redis_server
 from benchmarks.peers.systems import System
 from benchmarks.testbed import tree_cpu, wait_for
 from tests.support.postgres import PostgresServer
+from tests.support.rabbitmq import RabbitServer
 
 RATE = 100
 """The jobs per second of the steady measurement."""
@@ -76,6 +77,9 @@ class Rig:
                 url, server_pid = stack.enter_context(
                     redis_server(self.redis_program, Path(home), *system.server_flags)
                 )
+            elif system.store == "rabbitmq":
+                rabbitmq = stack.enter_context(RabbitServer(Path(home)))
+                url, server_pid = rabbitmq.url, rabbitmq.process.pid
             deployment = stack.enter_context(deploy(system, self.environment, self.server, Path(home), url))
             if system.round_trip_ms:
                 deployment.url = stack.enter_context(distant(deployment.url, system.round_trip_ms))

@@ -29,6 +29,11 @@ DURABLE_CELERY = replace(
     _variant(CELERY, "Celery with `acks_late`, Redis with `appendfsync always`", "everyday_celery_durable"),
     server_flags=("--appendfsync", "always"),
 )
+CELERY_ON_RABBITMQ = replace(
+    _variant(CELERY, "Celery, RabbitMQ with publisher confirms", "everyday_celery_confirmed"),
+    name="celery-rabbitmq",
+    store="rabbitmq",
+)
 ADAPTED_CELERY = _variant(RELET, "Celery on Relet, PostgreSQL", "adapted_celery")
 ADAPTED_CELERY_WITH_RESULTS = _variant(RELET, "Celery on Relet with results, PostgreSQL", "adapted_celery_results")
 HOSTED_CELERY = replace(

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 Runtime = Literal["relet", "python", "node"]
-Store = Literal["postgresql", "sqlite", "redis"]
+Store = Literal["postgresql", "sqlite", "redis", "rabbitmq"]
 
 
 @dataclass(frozen=True)

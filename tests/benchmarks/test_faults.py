@@ -1,4 +1,4 @@
-"""The benchmark that compares Celery on Redis and on Relet under faults."""
+"""The benchmark that compares Celery on Redis, RabbitMQ and Relet under faults."""
 
 import sys
 
@@ -54,9 +54,9 @@ def test_half_written_line_is_not_read(tmp_path):
 def test_table_has_each_result_under_its_column():
     results = {("kill", column): Result(9, {Fate.HELD: n}, 0, None, 1) for n, column in enumerate(COLUMNS, 1)}
 
-    header, _, row = (line.split(" | ")[1:] for line in format_table(results).splitlines())
+    header, _, row = (line.split(" | ")[1:] for line in format_table(results, ["kill"], COLUMNS).splitlines())
 
-    assert (header[1], row[1]) == ("Relet, default", "2 held")
+    assert (header[2], row[2]) == ("Relet, default", "3 held")
 
 
 @pytest.mark.system

@@ -88,6 +88,12 @@ class RabbitServer:
         return self.url.removesuffix("/") + name
 
 
+def rabbitmq_version() -> str:
+    """Return the version of the installed RabbitMQ."""
+    with tempfile.TemporaryDirectory() as home, RabbitServer(Path(home)) as server:
+        return server.control("version").strip()
+
+
 def _free_ports(count: int) -> list[int]:
     with ExitStack() as stack:
         return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
