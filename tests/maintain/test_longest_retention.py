@@ -6,7 +6,7 @@ from relet import App
 from relet.clock import DAY, HOUR, MINUTE
 from relet.errors import NotFound, Refused
 from relet.maintain import admin, flows, notifications, retention
-from relet.rules.retention import Retention
+from relet.rules.retention import Retention, WorkerRetention, in_force
 from relet.runtime.clock import id_at
 from relet.store.port.values import SessionInfo
 from tests.maintain.rig import Rig
@@ -177,3 +177,12 @@ def test_doctor_names_a_disagreement_until_the_retired_worker_is_forgotten(tmp_p
             assert notes() == []
             with pytest.raises(NotFound):
                 app.workers.forget("billing")
+
+
+def test_past_pods_with_their_own_queues_are_not_compared_with_each_other(monkeypatch: pytest.MonkeyPatch):
+    pods = [WorkerRetention(b"", "w", frozenset({"mail", f"pod-{n}"}), "[]", LONG, n, n + 1) for n in range(300)]
+    comparisons: list[object] = []
+    monkeypatch.setattr("relet.rules.retention._replaces", lambda *pair: comparisons.append(pair))
+
+    assert len(in_force(pods, DAY)) == len(pods)
+    assert len(comparisons) <= len(pods)

@@ -51,11 +51,15 @@ def in_force(recorded: Sequence[WorkerRetention], now: int) -> list[WorkerRetent
 
     A remembered period lapses when the worker is replaced, or when it has been gone for that period.
     """
+    # Only a worker with the same queues can replace another. Thousands of past pods may each have had their own.
+    by_queues: dict[frozenset[str], list[WorkerRetention]] = {}
+    for row in recorded:
+        by_queues.setdefault(row.queues, []).append(row)
     current: list[WorkerRetention] = []
     for row in recorded:
         if row.ended_at is None:
             current.append(row)
-        elif not any(_replaces(other, row, row.ended_at) for other in recorded):
+        elif not any(_replaces(other, row, row.ended_at) for other in by_queues[row.queues]):
             finished, dead, audit = (us if now - row.ended_at < us else 0 for us in row.retention.by_setting.values())
             if finished or dead or audit:
                 current.append(replace(row, retention=Retention(finished, dead, audit)))
@@ -72,7 +76,7 @@ def longest(workers: Sequence[WorkerRetention]) -> Retention:
 
 
 def _replaces(new: WorkerRetention, old: WorkerRetention, ended_at: int) -> bool:
-    if new.queues != old.queues or new.started_at <= max(old.started_at, ended_at - MAX_OVERLAP_US):
+    if new.started_at <= max(old.started_at, ended_at - MAX_OVERLAP_US):
         return False
     if new.retention.is_burst and not old.retention.is_burst:
         return False
