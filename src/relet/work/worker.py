@@ -206,7 +206,7 @@ class Worker(WorkerContextManager):
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us
         )
         protect_async_engines()
-        self._loop = LoopExecutor(runner)
+        self._loop = LoopExecutor(runner, settings.slots)
         self._threads = ThreadPool(runner, settings.slots)
         self._process_pool = ProcessPool(runner, settings, app.tasks, clock, emit, keeps_warm=self._burst is None)
         self._lifespans = Lifespans(app._hooks.workers, self._loop)

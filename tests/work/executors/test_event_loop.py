@@ -29,7 +29,7 @@ def ends_of(*bodies):
     for n, body in enumerate(bodies):
         app.task(name=f"t{n}")(body)
     runner = Runner(app.tasks, ManualClock(), Random(0), lambda *_, **__: None, worker="w", cancel_grace_us=SECOND)
-    loop, over = LoopExecutor(runner), threading.Event()
+    loop, over = LoopExecutor(runner, len(bodies)), threading.Event()
     runner.executors = Executors(loop, NullExecutor(), NullExecutor())
     runner.on_ended = lambda: runner.runs or over.set()
     runner.open(SESSION)
@@ -52,6 +52,19 @@ def test_each_async_job_has_its_own_asyncio_task():
 
     assert ends_of(quick, quick, quick) == [(Ended.SUCCESS, "")] * 3
     assert len(names) == 3
+
+
+def test_all_slots_can_block_in_to_thread_and_leave_a_thread_for_name_lookups():
+    slots = 50
+    all_inside = threading.Barrier(slots + 1, timeout=30)
+
+    async def call() -> None:
+        await asyncio.to_thread(all_inside.wait)
+
+    async def call_twice() -> None:
+        await asyncio.gather(call(), call())
+
+    assert ends_of(*[call] * (slots - 1), call_twice) == [(Ended.SUCCESS, "")] * slots
 
 
 def test_async_job_that_is_awaiting_does_not_block_other_async_jobs():

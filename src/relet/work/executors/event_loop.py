@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Coroutine, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 from queue import SimpleQueue
@@ -29,13 +29,16 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 CLOSE_TIMEOUT_S = 1.0
+SPARE_THREADS = 32
+"""How many threads the loop has beyond one for each slot, as for name lookups. This is asyncio's largest default."""
 
 
 class LoopExecutor:
     """The executor for async tasks. It starts its event loop and thread when they are first needed."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: Runner, slots: int) -> None:
         self._runner = runner
+        self._slots = slots
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
         self._closed = Event()
@@ -62,7 +65,10 @@ class LoopExecutor:
         future.result(timeout)
 
     def _open(self) -> asyncio.AbstractEventLoop:
-        self._loop = loop = new_loop()
+        loop = new_loop()
+        # With asyncio's default of four threads more than there are cores, `to_thread` would leave most slots waiting.
+        loop.set_default_executor(ThreadPoolExecutor(self._slots + SPARE_THREADS, thread_name_prefix="asyncio"))
+        self._loop = loop
         self._closed = Event()
         self._thread = TaskThread(target=_serve, args=(loop, self._closed), name="relet-loop", daemon=True)
         self._thread.start()
