@@ -54,7 +54,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
         logging.WARNING,
         (
             "despite fork_children, each child process imports the application itself, because that import {reason}. "
-            "Jobs run as usual. Setup that processes cannot share belongs in an around_worker hook"
+            "Jobs run as usual. Setup that processes cannot share belongs in an around_worker hook, and a "
+            "model in a function with functools.cache"
         ),
     ),
     "worker.child_failed": (

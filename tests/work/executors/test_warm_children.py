@@ -123,6 +123,7 @@ def test_forked_children_share_neither_connections_nor_random_numbers(tmp_path: 
         generators = random, random.Random(), numpy.random, numpy.random.default_rng()
         statsd = socket.socket(type=socket.SOCK_DGRAM)
         app.open()
+        numpy.ones((500, 500)) @ numpy.ones((500, 500))  # OpenBLAS's threads end before a fork.
 
         def draw():
             with engine.connect() as other, connection.cursor() as cursor:
@@ -146,6 +147,10 @@ def test_forked_children_share_neither_connections_nor_random_numbers(tmp_path: 
     [
         ("import socket; pair = socket.socketpair()", "leaves a connection"),
         ("import threading; threading.Thread(target=signal.pause, daemon=True).start()", "starts the thread"),
+        (
+            "import ctypes; c = ctypes.CDLL(None); c.pthread_create(ctypes.byref(ctypes.c_ulong()), None, c.pause, None)",
+            "starts threads in native code",
+        ),
     ],
 )
 def test_application_that_is_unsafe_to_fork_is_imported_by_each_child(

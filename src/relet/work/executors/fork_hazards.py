@@ -12,11 +12,13 @@ import stat
 import sys
 import tempfile
 import threading
+from contextlib import suppress
 from io import FileIO
 from logging import FileHandler
 from pathlib import Path
 
 from relet.introspection.heap import live_instances
+from relet.runtime.clock import MS, pause
 from relet.work.cleanup.process_state import TIMERS
 from relet.work.executors.guard import children
 
@@ -25,6 +27,9 @@ SEEDED_LIBRARIES = ("numpy.random", "torch")
 
 If one is imported before forking, every job would get the same random numbers.
 """
+HARMLESS_NATIVE_THREADS = ("jemalloc_bg_thd",)
+"""The names of threads that a forked child does not miss. Importing pyarrow starts this one."""
+THREAD_EXIT_POLLS = 50
 
 
 def process_resources() -> dict[str, object]:
@@ -62,11 +67,42 @@ def unshareable_resources() -> dict[str, object]:
     folders: list[tempfile.TemporaryDirectory[str]] = live_instances(tempfile.TemporaryDirectory)
     return {
         **{f"starts the thread {name!r}": True for name in threads},
+        "starts threads in native code, as the first use of a model does": _native_threads_after_fork(),
         **{f"leaves {name} open": True for fd in _unshareable_descriptors() if (name := _stateful_file(fd))},
         # The first child to exit would delete the directory.
         "creates a temporary directory": any(Path(folder.name).exists() for folder in folders),
         "changes the working directory": Path.cwd(),
     }
+
+
+def _native_threads_after_fork() -> set[int]:
+    """Return the ids of the threads of native libraries that are not prepared for a fork.
+
+    OpenBLAS ends its threads before each fork. OpenMP does not, and a child would wait for them for ever.
+    """
+    if not _native_threads():
+        return set()
+    if (pid := os.fork()) == 0:
+        os._exit(0)
+    with suppress(ChildProcessError):  # The application may reap children by itself.
+        os.waitpid(pid, 0)
+    for _ in range(THREAD_EXIT_POLLS):  # The kernel lists a thread for a moment after it was joined.
+        if not _native_threads():
+            break
+        pause(10 * MS)
+    return _native_threads()
+
+
+def _native_threads() -> set[int]:
+    threads: set[int] = set()
+    for number in _numbers_in("/proc/self/task") - {thread.native_id for thread in threading.enumerate()}:
+        with suppress(OSError):
+            if (
+                Path(f"/proc/self/task/{number}/comm").read_text(errors="replace").strip()
+                not in HARMLESS_NATIVE_THREADS
+            ):
+                threads.add(number)
+    return threads - {os.getpid()}  # Under gevent, `threading` does not know the id of the main thread.
 
 
 def _stateful_file(fd: int) -> str | None:
