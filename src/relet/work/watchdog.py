@@ -1,7 +1,7 @@
 """The watchdog thread of a worker.
 
-It enforces job timeouts, and stops the jobs if the worker's lease runs out. It also grows the thread pool and detects a
-blocked event loop.
+It enforces job timeouts, and stops the jobs if the worker's lease runs out. It also grows the thread pool, detects a
+blocked event loop, and returns freed memory.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from relet.runtime.events import Emitter, ignore
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.thread_pool import ThreadPool
 from relet.work.lease_expiry import LeaseExpiry
+from relet.work.memory_trim import MemoryTrim
 from relet.work.runs.runner import Runner
 from relet.work.system.wakeup import Wake
 
@@ -37,6 +38,7 @@ class Watchdog:
         self._lease = lease
         self._loop = loop
         self._threads = threads
+        self._memory = MemoryTrim(runner)
         self._clock = clock
         self._emit = emit
         self._wake = Wake()
@@ -79,6 +81,7 @@ class Watchdog:
         self._until = now + MAX_SLEEP_US
         self._loop.ping(now)
         times = [self._until, self._lease.check(now), self._check_threads(now), self._runner.sweep(now)]
+        times.append(self._memory.check(now))
         return min(time for time in [*times, self._until] if time is not None)
 
     def _check_threads(self, now: int) -> int | None:

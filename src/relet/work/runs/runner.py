@@ -99,6 +99,8 @@ class Runner:
 
         A waiting job is idle, so the worker may exceed its concurrency limit to run the awaited jobs.
         """
+        self.has_ended_runs = False
+        """True if a run has ended since the watchdog last checked the process's memory."""
         self.abandoned = 0
         """The number of runs that ignored a stop request and were abandoned. Their functions may still be running."""
         self.late_backlogs: dict[Backlog, None] = {}
@@ -413,11 +415,17 @@ class Runner:
         if self.breakers.guarded:
             self._record_for_breakers(run, outcome)
         self.ended.append((run.session_id, run.settle(outcome, self._rng)))
-        self.on_ended()
+        self._announce_end()
         if not outcome.started and (backlogs := backlogs_behind(run.claim, run.options, outcome)):
             self.late_backlogs.update(dict.fromkeys(backlogs))
             self.on_late_backlog()
         return True
+
+    def _announce_end(self) -> None:
+        self.on_ended()
+        if not self.has_ended_runs:
+            self.has_ended_runs = True
+            self.on_timer_set(0)
 
     def report_late_jobs(self, settles: Sequence[Settle]) -> None:
         """Count and log late jobs that the store has ended on behalf of this worker."""
@@ -455,7 +463,7 @@ class Runner:
             if self.breakers.guarded:
                 self._record_for_breakers(run, outcome)
             self.ended.append(SettledElsewhere(run.key, outcome.ended, answer, written, run.claim.flags, run.ran))
-            self.on_ended()
+            self._announce_end()
 
     # ── the RunHost protocol ──────────────────────────────────────────────────────────────────────────────────────
     def now(self) -> int:
