@@ -43,8 +43,9 @@ def test_only_a_routed_job_stores_its_route(celery):
 
 def test_call_that_names_a_queue_with_bindings_is_not_dropped(celery):
     celery.conf.update(task_default_exchange_type="topic", task_queues=[Queue(name, [binding(BUS)]) for name in "ab"])
+    celery.conf.task_default_queue = "b"
 
-    assert send_to_relet(celery, {"queue": "a"}) == [("a", "celery", "celery")]
+    assert send_to_relet(celery, {"queue": "a"}) == [("a", "b", "b")]
 
 
 def test_message_is_stored_in_all_its_queues_or_none(celery):

@@ -6,6 +6,7 @@ from random import Random
 import celery
 import kombu
 import pytest
+from celery.app.task import Context
 from celery.utils.nodenames import worker_direct
 from kombu import Exchange, Queue, binding
 
@@ -144,3 +145,14 @@ def test_random_calls_reach_the_same_queues(both, seed):
                 counts.add(len(arrived))
 
     assert counts >= {0, 1, 2, 3}
+
+
+def test_rabbitmq_sends_a_retry_through_the_exchange_again(both):
+    """The guide names this difference: on Relet, the retry stays in its queue."""
+    with both(settings) as (broker, _):
+        task = broker.app.tasks["celery.accumulate"]
+        request = Context(id="retried", delivery_info={"exchange": "bus", "routing_key": "order.paid"})
+
+        arrived = broker.send(task.signature_from_request(request, retries=1).options)
+
+    assert [queue for queue, *_ in arrived] == ["audit", "orders"]
