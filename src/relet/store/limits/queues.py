@@ -13,7 +13,6 @@ from relet.store.db.db_connection import Row, Tx
 from relet.store.limits.queue_limits import limits_in
 from relet.store.port.page import ANY_TEXT, MAX_PAGE_SIZE
 from relet.store.port.rows import QueueRow, ShareRow
-from relet.store.schedules.next_check import queues_of_due_schedules
 
 
 class QueueReading(StoreMethods):
@@ -29,10 +28,6 @@ class QueueReading(StoreMethods):
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
         with self._db.read() as tx:
             return next(iter(all_queues(tx, cap, name)), QueueRow(name))
-
-    def due_queues(self, cap: int = 10_000) -> set[str]:
-        with self._db.read() as tx:
-            return {queue for (queue,) in tx.all("due_queues", cap=cap)} | queues_of_due_schedules(tx, cap)
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
         rows = self._read_rows("share_rows", queue=queue, cap=cap, limit=MAX_PAGE_SIZE)

@@ -25,6 +25,7 @@ from relet.store.port.rows import SessionRow
 from relet.store.relational.admin import AdminReading
 from relet.store.relational.problems import ProblemReading
 from relet.store.relational.webhooks import WebhookReading
+from relet.store.schedules.next_check import queues_of_due_schedules
 from relet.store.schedules.reading import ScheduleReading
 
 if TYPE_CHECKING:
@@ -68,6 +69,10 @@ class RelationalInsights(
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
         with self._db.read() as tx:
             return session_rows(tx, ended_within_us)
+
+    def due_queues(self, cap: int = 10_000) -> set[str]:
+        with self._db.read() as tx:
+            return {queue for (queue,) in tx.all("due_queues", cap=cap)} | queues_of_due_schedules(tx, cap)
 
     def why(self, job_id: bytes) -> JobSituation | None:
         from relet.store.jobs.why_facts import situation_of
