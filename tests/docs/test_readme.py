@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.faults.__main__ import DEFAULT_COLUMNS, README_FAULTS
 from benchmarks.faults.__main__ import PAGE as FAULTS_PAGE
-from benchmarks.faults.__main__ import README_COLUMNS, README_FAULTS
 from benchmarks.faults.faults import FAULTS
 from benchmarks.peers.everyday import HEADLINES
 from tests.contrib.programs import TIMEOUT_S, Folder
@@ -129,7 +129,7 @@ def test_table_of_faults_repeats_the_measured_rows() -> None:
     measured = rows(FAULTS_PAGE, "faults")
     titles = [FAULTS[name].title for name in README_FAULTS]
 
-    assert rows(README, "faults") == {title: measured[title][: len(README_COLUMNS)] for title in titles}
+    assert rows(README, "faults") == {title: measured[title][: len(DEFAULT_COLUMNS)] for title in titles}
 
 
 def test_table_of_speed_repeats_the_measured_figures() -> None:
