@@ -3,6 +3,7 @@
 The invariants must hold, and the result must match running the operations one after the other.
 """
 
+from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
 
@@ -156,31 +157,35 @@ def test_three_concurrent_operations_leave_the_database_consistent(scene: Lifecy
     assert [fault for operations in TRIPLES for fault in triple_faults(scene, stepper, operations, gap)] == []
 
 
-def test_two_workers_can_rotate_the_daily_table_partitions_concurrently(pg: Databases):
-    """Both workers create the partitions for upcoming days and drop the expired ones."""
+@pytest.fixture
+def own_bed(pg: Databases) -> Iterator[PostgresBed]:
+    """Provide a database that is dropped even if the test fails. Leaked connections would fail a later test."""
     bed = PostgresBed(pg)
-    mine, theirs = bed.open(), bed.open()
+    yield bed
+    bed.drop()
+
+
+def test_two_workers_can_rotate_the_daily_table_partitions_concurrently(own_bed: PostgresBed):
+    """Both workers create the partitions for upcoming days and drop the expired ones."""
+    mine, theirs = own_bed.open(), own_bed.open()
     stepper = Stepper(mine)
     theirs.now()
     answers: list[object] = []
     for place in range(12):
-        bed.advance(86_400_000_000)
+        own_bed.advance(86_400_000_000)
         happening = Interruption(place, theirs, lambda store: store.prune(0, 0, 10).jobs)
-        answers += interleave(bed, stepper, mine, lambda store: store.prune(0, 0, 10).jobs, [happening]) or []
-    bed.drop()
+        answers += interleave(own_bed, stepper, mine, lambda store: store.prune(0, 0, 10).jobs, [happening]) or []
 
     assert [answer for answer in answers if answer != 0] == []
 
 
-def test_prune_takes_its_table_locks_in_the_order_of_a_partition_drop(pg: Databases):
+def test_prune_takes_its_table_locks_in_the_order_of_a_partition_drop(own_bed: PostgresBed):
     """A drop that has locked `job` must be able to lock `finished`, although a prune has begun meanwhile."""
-    bed = PostgresBed(pg)
-    pruning = other(bed, bed.open(), lambda store: store.prune(0, 0, 10, FIRST_ID).jobs)
-    with psycopg.connect(bed.url) as dropping:
+    pruning = other(own_bed, own_bed.open(), lambda store: store.prune(0, 0, 10, FIRST_ID).jobs)
+    with psycopg.connect(own_bed.url) as dropping:
         dropping.execute("lock table relet.job in access exclusive mode")
         pruning.start()
         dropping.execute("lock table relet.finished in access exclusive mode nowait")
     pruning.finish()
-    bed.drop()
 
     assert pruning.result == 0
