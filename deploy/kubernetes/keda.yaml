@@ -24,7 +24,7 @@ metadata:
 spec:
   scaleTargetRef:
     name: relet-worker
-  minReplicaCount: 2 # With 0, due work starts a worker, but jobs in an outbox or the SQL inbox do not.
+  minReplicaCount: 2 # Before you set 0, read "Concurrency and autoscaling" in the guide on production.
   maxReplicaCount: 10
   cooldownPeriod: 300
   fallback: # Applies while the API is unreachable.

@@ -21,7 +21,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No worker is running, so jobs are not being processed.
-          description: "Check relet workers ls. Start a worker with relet worker."
+          description: >-
+            Check relet workers ls. Start a worker with relet worker. If you scale to zero, end this rule with:
+            and max by (job, namespace) (relet_workers_wanted) > 0
 
       - alert: ReletNotScraped
         # A store is expected for a day after its last scrape, and for longer while Prometheus still tries its target.

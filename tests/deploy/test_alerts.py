@@ -131,6 +131,18 @@ def test_alert_names_the_failing_store_beside_a_healthy_one(
 
 
 @pytest.mark.system
+def test_rule_for_scaling_to_zero_fires_only_while_a_worker_is_wanted(tmp_path: Path) -> None:
+    groups = yaml.safe_load(RULES.read_text("utf-8"))["groups"]
+    (rule,) = [rule for group in groups for rule in group["rules"] if rule.get("alert") == "ReletNoWorker"]
+    adapted = rule["expr"] + rule["annotations"]["description"].partition("end this rule with:")[2]
+    series = {}
+    for store, wanted in (('job="idle"', "0x9"), ('job="stuck"', "1x9")):
+        series |= scraped(store, {'relet_workers{state="live"}': "0x9", 'relet_workers_wanted{queue="mail"}': wanted})
+
+    check_queries(tmp_path, series, "5m", {adapted: {'{job="stuck"}': 0}})
+
+
+@pytest.mark.system
 def test_missing_metrics_raise_one_alert_for_as_long_as_the_store_is_expected(tmp_path: Path) -> None:
     check_alert(tmp_path, {}, "ReletNotScraped", "10m", "")
     broken = scraped('job="broken"', {"relet_build_info": "1x5 stale", "up": "1x5 0x1500"})

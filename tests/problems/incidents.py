@@ -342,7 +342,7 @@ def customer_is_paused(shop: Shop) -> Repair:
     return lambda: shop.app.customers.resume("globex")
 
 
-@causes(Kind.TOKEN_EXPIRING)
+@causes(Kind.ACCESS_EXPIRING)
 def token_in_use_nears_its_end(shop: Shop) -> Repair:
     token = make_token(shop.store, "prometheus", Role.VIEWER, "ann", lasts_us=15 * DAY)
     shop.advance(2 * DAY)

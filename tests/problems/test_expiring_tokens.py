@@ -3,6 +3,7 @@
 from relet.clock import DAY, HOUR
 from relet.operations.tokens import hash_of, make_token
 from relet.operations.visitor import Role
+from relet.records.output import safe_text
 from tests.problems.incidents import Shop
 
 
@@ -13,7 +14,7 @@ def new_token(shop: Shop, name: str, lasts_us: int | None):
 
 
 def reported(shop: Shop) -> list[tuple[str, str]]:
-    return [(problem.severity, problem.what) for problem in shop.problems() if problem.kind == "token_expiring"]
+    return [(problem.severity, problem.what) for problem in shop.problems() if problem.kind == "access_expiring"]
 
 
 def test_token_in_use_warns_from_two_weeks_before_its_end_until_its_successor_is_used(shop: Shop):
@@ -25,6 +26,7 @@ def test_token_in_use_warns_from_two_weeks_before_its_end_until_its_successor_is
     shop.advance(2 * HOUR)
     ((severity, what),) = reported(shop)
     assert severity == "warning"
+    assert "access_expiring:prometheus" in [safe_text(problem.key) for problem in shop.problems()]
     assert what.startswith("token prometheus is in use, and expires in 13d")
     assert {finding.level for finding in shop.app.doctor().findings if "prometheus" in finding.found} == {"note"}
 

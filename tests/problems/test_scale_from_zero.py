@@ -1,8 +1,9 @@
 """With no worker left, the scale hint asks for one exactly when a worker would find something to run."""
 
 import pytest
+from starlette.testclient import TestClient
 
-from relet import Flow, Limit, Retry
+from relet import App, Flow, Limit, Retry
 from relet.clock import DAY, HOUR, MINUTE
 from relet.maintain.declarations import declare
 from relet.maintain.schedules import FireSchedules
@@ -103,6 +104,30 @@ def test_event_wakes_a_worker_only_for_the_flow_that_waits_for_it(mailer: Mailer
     assert mailer.wanted() == WOKEN
     assert mailer.work() == 1
     assert mailer.wanted() == {}
+
+
+def test_job_behind_a_newly_deployed_limit_wakes_a_worker(mailer: Mailer):
+    @mailer.app.task(name="sync", queue="mail", limits=[Limit("crm", rate="1/s")])
+    def sync() -> None: ...
+
+    sync.enqueue()
+    assert mailer.wanted() == WOKEN
+
+    declare(mailer.shop.store, mailer.app, mailer.app.settings)
+    assert mailer.work() == 1
+    assert mailer.wanted() == {}
+
+
+def test_newly_deployed_or_changed_routine_wakes_a_worker_until_one_has_stored_it(mailer: Mailer):
+    for timing in ({"cron": "0 3 1 1 *", "tz": "Europe/Paris"}, {"every": "1d", "jitter": "1m"}):
+        with App(mailer.shop.bed.url, clock=mailer.shop.clock) as app:
+            app.routine(name="digest", queue="mail", **timing)(lambda: None)
+            client = TestClient(app.dashboard(open_to_all=True))
+            assert client.get("/api/v1/scale?queue=mail").json()["wanted"] == 1
+
+            declare(mailer.shop.store, app, app.settings)
+            app.routines["digest"].pause()  # The first run of an interval is due at once.
+            assert DemandSnapshot.of(mailer.shop.store, app._declared_schedules.values()).hint().wanted == 0
 
 
 @pytest.mark.parametrize("paused", ["schedule", "limit", "customer"])

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from relet.records.health import ScaleHint
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring import run_conditions
+from relet.rules.schedules.schedule import Schedule, ScheduleKind
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.port.metrics import RunStatsTotal
 from relet.store.port.rows import QueueRow
@@ -71,14 +72,21 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
     due_queues: Collection[str] = ()
 
     @classmethod
-    def of(cls, store: Store) -> DemandSnapshot:
-        """Read the queues, live workers and recent run statistics from the store, in a few queries of limited size."""
+    def of(cls, store: Store, routines: Collection[Schedule] = ()) -> DemandSnapshot:
+        """Read the queues, live workers and recent run statistics from the store, in a few queries of limited size.
+
+        `routines` are those in this process's code. If a deploy has added or changed one, a worker must store it.
+        """
         insights = store.insights
         now = store.now()
         workers = [WorkerInfo.of(row) for row in insights.sessions()]
         live = [worker for worker in workers if worker.state == "live"]
         runs = insights.run_stats_totals(now - RUN_TIME_WINDOW_US)
-        return cls(now, insights.queues(), runs, live, insights.due_queues())
+        due_queues = insights.due_queues()
+        if routines and not live:
+            stored = {_timing(row.definition) for row in insights.schedules(ScheduleKind.ROUTINE)}
+            due_queues |= {routine.queue for routine in routines if _timing(routine) not in stored}
+        return cls(now, insights.queues(), runs, live, due_queues)
 
     def load(self, queues: Collection[str] = ()) -> Load:
         """Return the load of these queues, by default of all queues.
@@ -139,6 +147,12 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         peers = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
         wanted = self.load(queues).processes(slots, len(peers), within_us)
         return ceil(wanted * workers / max(workers, len(peers)))
+
+
+def _timing(routine: Schedule) -> tuple[object, ...]:
+    """Return the part of a routine that decides when, and for which queue, it needs a worker."""
+    rule = routine.rule and replace(routine.rule, anchor_at=0)  # The store gives an interval its anchor.
+    return routine.name, routine.queue, routine.mode, rule, routine.enabled
 
 
 def _queues_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:

@@ -92,4 +92,5 @@ def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding
 @query("health.scale", "/scale", shared=True)
 def scale(call: Invocation, params: AskScale) -> ScaleHint:
     """Show how many workers a queue needs, for an autoscaler such as KEDA."""
-    return DemandSnapshot.of(call.store).hint(params.queue, to_us(params.within, name="within"), params.slots)
+    snapshot = DemandSnapshot.of(call.store, call.app._declared_schedules.values())
+    return snapshot.hint(params.queue, to_us(params.within, name="within"), params.slots)

@@ -70,7 +70,7 @@ ALLOWED_SCANS = {
     "dead_unresolved": {"relet_dead"},
     "dead_stats": {"relet_dead"},
     "dead_failures": {"relet_dead"},
-    "due_queues": {"b", "h", "q", "e", "n"},  # The last two are scans of partial indexes.
+    "due_queues": {"b", "h", "l", "q", "e", "n"},  # The last two are scans of partial indexes.
     "health_facts": {"relet_dead", "w", "u", "q"},
 }
 

@@ -57,7 +57,7 @@ class Kind(StrEnum):
     OLD_STORE = auto()
     MOVE_UNFINISHED = auto()
     ALERTS_FAILING = auto()
-    TOKEN_EXPIRING = auto()
+    ACCESS_EXPIRING = auto()
     DEAD_LETTERS = auto()
     CUSTOMER_HELD = auto()
     FLOW_WAITING = auto()

@@ -27,7 +27,7 @@ def expiring_tokens(snapshot: Snapshot) -> Problems:
         if has_expired and is_temporary:
             continue
         yield Problem(
-            Kind.TOKEN_EXPIRING,
+            Kind.ACCESS_EXPIRING,
             name,
             "info" if is_temporary else "warning",
             f"token {name} was in use, and has expired"

@@ -34,6 +34,11 @@ select queue from (
     where g.next_at <= (select relet.now_us()) and w.limit_name = g.limit_name and w.limit_key = g.key
     limit :cap) limited
 union
+-- A limit that a deploy has added is declared only by a worker with the new code.
+select queue from (
+    select w.queue from relet.limit_rule l cross join relet.waiting w
+    where l.origin = '' and w.limit_name = l.name limit :cap) undeclared
+union
 select queue from (select n.queue from relet.waiting n where n.told = 0 limit :cap) unresolved
 union
 select s.queue from answered a lookup join relet.scheduled s on s.job_id = a.job_id;
