@@ -16,7 +16,9 @@ from typing import Any, Protocol
 from relet.errors import UsageError
 from relet.formats.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
+from relet.runtime.clock import SECOND, Clock, SystemClock
 from relet.runtime.platform.greenlets import was_patched_too_late
+from relet.work.supervised import announcement
 
 FOREVER = timedelta(microseconds=MAX_US)
 
@@ -25,6 +27,11 @@ SIGNAL_POLL_S = 0.5
 
 Python runs a signal handler only when the main thread executes Python code. A signal that arrives just before that
 thread blocks does not interrupt the wait.
+"""
+FORWARDING_US = SECOND
+"""The time within which stop signals count as one, for a worker inside another command of `relet up`.
+
+The supervisor signals both the worker and its launcher, and a launcher such as `uv run` forwards the signal.
 """
 
 
@@ -73,7 +80,10 @@ class WorkerLifecycle:
     """
 
     def __init__(
-        self, start_worker: Callable[[], Stoppable], on_action: Callable[[str], None] = lambda _: None
+        self,
+        start_worker: Callable[[], Stoppable],
+        on_action: Callable[[str], None] = lambda _: None,
+        clock: Clock | None = None,
     ) -> None:
         """Set up the object that starts, pauses and stops the worker. `start_worker` starts a new worker.
 
@@ -85,6 +95,8 @@ class WorkerLifecycle:
         self._pending_actions: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._workers: list[Stoppable] = []
         self._paused = False
+        self._clock = clock or SystemClock()
+        self._forwarded_until: int | None = None
         self.shutdown_requests = 0
         """The number of shutdown requests so far."""
         self.is_hurried = False
@@ -125,6 +137,8 @@ class WorkerLifecycle:
 
         The first call lets running jobs finish, the second requeues them, and the third kills the process.
         """
+        if self._is_forwarded:
+            return
         self.shutdown_requests += 1
         self._paused = False
         if self.shutdown_requests > 2:
@@ -133,10 +147,17 @@ class WorkerLifecycle:
             self._on_action("drain" if self.shutdown_requests == 1 else "stop")
         for worker in self._workers:
             worker.drain() if self.shutdown_requests == 1 else worker.stop()
+        if announcement.is_inside_command():
+            self._forwarded_until = self._clock.steady() + FORWARDING_US
+
+    @property
+    def _is_forwarded(self) -> bool:
+        """Whether a stop signal that arrives now is taken for a launcher's copy of the previous one."""
+        return self._forwarded_until is not None and self._clock.steady() < self._forwarded_until
 
     def terminate(self) -> None:
         """Like `end`, but a second request fails no job. A service manager and a wrapper may both send SIGTERM."""
-        if self.shutdown_requests != 1:
+        if self.shutdown_requests != 1 or self._is_forwarded:
             self.end()
             return
         self.shutdown_requests += 1

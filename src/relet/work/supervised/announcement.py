@@ -14,6 +14,11 @@ VARIABLE = "RELET_WORKERS_FILE"
 """The environment variable that names the file in which the workers of one supervised command list themselves."""
 
 
+def is_inside_command() -> bool:
+    """Return whether this process is part of a supervised command that is not one of Relet's own."""
+    return bool(os.environ.get(VARIABLE))
+
+
 def announce_worker(grace_us: int) -> None:
     """Tell the supervisor, if there is one, that this process needs up to `grace_us` to finish its jobs."""
     if path := os.environ.get(VARIABLE):
