@@ -10,6 +10,7 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+from msgspec.structs import replace
 
 from relet.clock import MINUTE, SECOND
 from relet.supervise.lifecycle import (
@@ -262,6 +263,46 @@ def test_fast_shutdown_kills_a_worker_that_does_not_exit_within_seconds() -> Non
     assert SendOrder(1, StopWorker()) in driver.do(driver.slot.stop_fast(driver.now))
     driver.wait(4 * SECOND)
     assert driver.signals(1)[:2] == [signal.SIGTERM, signal.SIGKILL]
+
+
+def reloading_worker_command(successor: Program = OTHER) -> SlotDriver:
+    """Reload a command that contains a worker, up to the start of process 2."""
+    driver = SlotDriver(OTHER)
+    driver.wait(SECOND)
+    driver.do(driver.slot.on_announcement(1, driver.now))
+    driver.slot.program = successor
+    driver.do(driver.slot.replace(driver.now, "reloaded"))
+    driver.end(1, 0)
+    return driver
+
+
+def test_reload_fails_if_a_command_exits_before_it_has_started_its_worker_again() -> None:
+    driver = reloading_worker_command()
+    assert driver.wait(MINUTE) == []
+    assert Replaced("it exited with status 1") in driver.end(2)
+
+    driver.wait(MINUTE)
+    assert driver.slot.state is SlotState.LAUNCHING
+    driver.do(driver.slot.on_announcement(3, driver.now))
+    assert driver.slot.state is SlotState.ONLINE
+
+
+@pytest.mark.parametrize(
+    ("successor", "wait_us"),
+    [
+        (OTHER, OTHER.listen_timeout_us),
+        (replace(OTHER, command=("other",)), 30 * SECOND),
+        (replace(OTHER, wait_ready=False), SECOND),
+    ],
+    ids=["same command", "changed command", "wait_ready off"],
+)
+def test_command_that_no_longer_runs_a_worker_delays_only_one_reload(successor: Program, wait_us: int) -> None:
+    driver = reloading_worker_command(successor)
+    assert Replaced() in driver.wait(wait_us)
+
+    driver.do(driver.slot.replace(driver.now, "reloaded"))
+    driver.end(2, 0)
+    assert Replaced() in driver.wait(SECOND)
 
 
 def test_restart_revives_a_failed_worker() -> None:

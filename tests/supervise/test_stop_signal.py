@@ -129,6 +129,21 @@ def test_urgent_stop_does_not_wait_for_the_grace(tmp_path: Path, method: Callabl
         assert time_until_kill(harness) <= 30 * SECOND
 
 
+def test_reload_waits_until_the_new_worker_has_announced_itself(tmp_path: Path) -> None:
+    with FleetHarness(tmp_path) as harness:
+        start(harness, tmp_path, python(WORKER))
+        fleet = harness.fleet
+        slot = fleet.slots["shop"]
+        results: list[str] = []
+        (tmp_path / "go").touch()
+        fleet.reload([slot], "reloaded", results.append)
+        until(lambda: fleet.reap() or 2 in slot.processes)
+        assert slot.processes[2].awaits_announcement
+
+        until(lambda: fleet.tick() or results)
+        assert results == [""]
+
+
 def test_ps_lists_the_same_process_group_as_proc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with FleetHarness(tmp_path) as harness:
         server, job = start(harness, tmp_path, python(SERVER))

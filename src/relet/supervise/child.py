@@ -157,6 +157,10 @@ class SlotProcess:
                 signal_to(pid, number)
 
     @property
+    def has_announced_worker(self) -> bool:
+        return bool(announcement.announced_workers(self._workers_file))
+
+    @property
     def has_lost_launcher(self) -> bool:
         """Whether the command has exited during a stop. No SIGCHLD may then announce the exit of the rest."""
         return bool(self._stopping) and has_ended(self.pid)

@@ -35,7 +35,7 @@ from relet.work.system.host import host_name
 from relet.work.system.server_socket import listen
 
 SAMPLE_US = 5 * SECOND
-EXIT_POLL_US = SECOND // 4
+POLL_US = SECOND // 4
 
 OUT_OF_MEMORY = "out of memory, according to the kernel's OOM kill counter"
 
@@ -182,18 +182,29 @@ class Fleet:
     def next_at(self) -> int:
         """The monotonic time at which `tick` must be called next."""
         times = [at for slot in self._all if (at := slot.next_at) is not None]
-        if self._must_poll_exits:
-            times.append(self.clock.steady() + EXIT_POLL_US)
+        if self._must_poll_exits or self._awaiting_announcements:
+            times.append(self.clock.steady() + POLL_US)
         return min([self._sampled_at + SAMPLE_US, *times])
 
     @property
     def _must_poll_exits(self) -> bool:
         return any(child.has_lost_launcher for child in self.children.values())
 
+    @property
+    def _awaiting_announcements(self) -> list[Slot]:
+        return [slot for slot in self._all if any(process.awaits_announcement for process in slot.processes.values())]
+
+    def _read_announcements(self, slots: Sequence[Slot]) -> None:
+        for slot in slots:
+            for number in tuple(slot.processes):
+                if number in self.children and self.children[number].has_announced_worker:
+                    self.do(slot, slot.on_announcement(number, self.clock.steady()))
+
     def tick(self) -> None:
         """Handle due timers, continue a reload, close unused ports and sample the processes' resource usage."""
         if self._must_poll_exits:
             self.reap()
+        self._read_announcements(self._awaiting_announcements)
         now = self.clock.steady()
         for slot in self._all:
             if slot.next_at is not None and slot.next_at <= now:
@@ -209,6 +220,7 @@ class Fleet:
 
         `on_done` is called at the end with an empty string, or with the reason why the reload was aborted.
         """
+        self._read_announcements(slots)
         self.rolling = RollingReload(
             {slot.name: slot.program.reload_parallel for slot in slots if slot.wanted}, reason, on_done
         )

@@ -16,6 +16,8 @@ from relet.work.supervised.protocol import Drain, Order, Phase, Report
 
 ASSUME_READY_US = SECOND
 """The time after which a process that does not report its readiness is considered online."""
+CHANGED_COMMAND_US = 30 * SECOND
+"""How long a changed command may take to announce a worker. It may no longer be one, so a reload must not wait long."""
 DUMP_TIMEOUT_US = 5 * SECOND
 """How long to wait between SIGQUIT and SIGKILL. On SIGQUIT, Relet's processes print their stack traces."""
 FAST_STOP_US = 3 * SECOND
@@ -112,6 +114,8 @@ class ProcessState(msgspec.Struct):
     """True if a new process must be started in place of this one when it exits."""
     is_unhealthy: bool = False
     """True if the process is being stopped because of its health, so that its workers get no grace."""
+    expects_worker: bool = False
+    """True if this is another command that is online only once a worker inside it has announced itself."""
     stalled_since: int | None = None
     """The time since which the process has been reporting a stalled event loop or thread, or None."""
     oversized_samples: int = 0
@@ -123,6 +127,19 @@ class ProcessState(msgspec.Struct):
         retire_at = now + round(lifetime * rng.uniform(1 - LIFETIME_JITTER, 1 + LIFETIME_JITTER)) if lifetime else None
         due_in = program.listen_timeout_us if program.reports_readiness else ASSUME_READY_US
         return cls(number, program, now, retire_at, now + due_in, reported_at=now)
+
+    def expect_worker(self, earlier_command: tuple[str, ...]) -> None:
+        """Wait for the announcement of a worker, because `earlier_command` has started one in the same slot."""
+        if self.program.wait_ready and not self.program.reports:
+            self.expects_worker = True
+            timeout_us = self.program.listen_timeout_us
+            if self.program.command != earlier_command:
+                timeout_us = min(timeout_us, CHANGED_COMMAND_US)
+            self.due_at = self.started_at + timeout_us
+
+    @property
+    def awaits_announcement(self) -> bool:
+        return self.expects_worker and self.ready_at is None and not self.is_ending
 
     @property
     def is_ending(self) -> bool:

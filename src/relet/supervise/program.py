@@ -132,7 +132,8 @@ class Program(msgspec.Struct, frozen=True):
     """How long a replaced worker may take to finish its running jobs; 0 means no limit."""
     wait_ready: bool = True
     """Whether a worker or `relet web` counts as online only after it reports that it is ready. Other programs are online when
-    they have run for a second."""
+    they have run for a second. After a reload of a command that runs a worker, such as Celery's, the new process is online
+    when its worker has started, or else after `listen_timeout` (at most 30 s if the command has changed)."""
     listen_timeout_us: int = 300 * SECOND
     """How long a process may take to become ready."""
     reload_parallel: int = 1

@@ -90,6 +90,8 @@ class Slot:
         self._rng = rng
         self._reloading = False
         self._no_replacement_until = 0
+        self._worker_command: tuple[str, ...] = ()
+        """The command inside which a worker has last announced itself, or empty if the program is not known to run one."""
 
     @property
     def state(self) -> SlotState:
@@ -226,6 +228,12 @@ class Slot:
         runs = report.done + report.failed
         return self._replace_automatically(process, f"it has run {runs} jobs", now) if bound and runs >= bound else []
 
+    def on_announcement(self, number: int, now: int) -> list[Action]:
+        """Handle the news that another command contains a worker. Its successors must then start one too."""
+        process = self.processes[number]
+        self._worker_command = process.program.command
+        return self._on_ready(process, now) if process.awaits_announcement else []
+
     def on_memory_sample(self, number: int, size: int, now: int) -> list[Action]:
         """Handle a memory sample. `size` is the number of bytes that the process and its descendants use."""
         process = self.processes[number]
@@ -295,6 +303,8 @@ class Slot:
 
     def _new_process(self, now: int) -> ProcessState:
         process = ProcessState.begin(next(self._numbers), self.program, now, self._rng)
+        if self._worker_command:
+            process.expect_worker(self._worker_command)
         self.processes[process.number] = process
         return process
 
@@ -334,6 +344,7 @@ class Slot:
         if process.is_ending:
             return process.escalate(now)
         if not process.program.reports_readiness:
+            self._worker_command = ()  # A command that keeps running without announcing a worker is taken to have none.
             return self._on_ready(process, now)
         seconds = process.program.listen_timeout_us // SECOND
         return process.stop(f"not ready within {seconds} s, its listen_timeout", now)
