@@ -45,6 +45,9 @@ def work(self, *values, name=None):
 def mail(name):
     work.apply(kwargs={"name": name}, routing_key="mail")
 
+if "ROUTER" in os.environ:
+    app.conf.task_routes = [lambda name, *_, **__: {"queue": "chosen"} if name == "proj.mail" else None]
+
 if batches := int(os.environ.get("DIE_AFTER_BATCHES", 0)):
     app.loader
     stored = []
@@ -122,7 +125,7 @@ def test_killed_move_is_finished_by_the_next_one_with_one_job_for_each_message(s
     report, _ = switch.move("--yes")
 
     assert report["queues"]["celery"] == {
-        "queue": "celery", "found": 150, "moved": 50, "repeats": 100, "left": 0, "refused": {}
+        "queue": "celery", "found": 150, "moved": 50, "repeats": 100, "left": 0, "refused": {}, "is_foreign": False
     }  # fmt: skip
     assert sorted(job.external_id for job in switch.relet.jobs.walk()) == sorted(f"id-{n}" for n in range(250))
 
@@ -192,6 +195,42 @@ def test_old_worker_that_holds_a_countdown_is_reported(switch, broker):
     assert report["unacknowledged"] == (1 if broker == "redis" else None)
     assert "Stop the old workers" in advice
     assert switch.move("--yes")[0]["queues"]["celery"]["moved"] == 1
+
+
+@pytest.mark.parametrize("broker", ["redis", "rabbitmq"])
+def test_queue_of_another_service_with_a_live_worker_is_moved_only_on_request(switch):
+    with kombu.Connection(switch.broker) as connection, connection.SimpleQueue("billing") as service:
+        service.consumer.qos(prefetch_count=1)
+        switch.send("for _ in range(3): app.send_task('billing.charge')")
+        service.get(timeout=30)
+        report, advice = switch.move("--yes", status=4)
+
+        assert (report["queues"]["billing"]["moved"], report["queues"]["billing"]["left"]) == (0, 2)
+        assert "Queue billing was left alone" in advice
+        assert switch.move("--yes", "-Q", "billing", status=4)[0]["queues"]["billing"]["moved"] == 2
+
+
+def test_queue_of_a_router_function_is_moved_and_an_earlier_revoke_cancels_its_job(switch):
+    switch.variables["ROUTER"] = "1"
+    switch.send("mail.apply_async(['reminder'], countdown=45 * 86400, task_id='reminder')")
+    switch.send("app.control.revoke('reminder')", switched=True)
+
+    switch.move("--yes")
+
+    assert [(job.queue, job.state) for job in switch.relet.jobs.list()] == [("chosen", "cancelled")]
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq"])
+def test_quorum_queue_keeps_what_cannot_be_moved_however_often_the_move_is_repeated(switch):
+    arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True, "x-delivery-limit": 2}
+    with kombu.Connection(switch.broker) as connection:
+        kombu.Queue("strict", queue_arguments=arguments)(connection).declare()
+        connection.Producer().publish({"note": "no task"}, routing_key="strict")
+    switch.send("for expires in (None, 0.001): work.apply_async(queue='strict', declare=[], expires=expires)")
+
+    reports = [switch.move("--yes", "-Q", "strict", status=4)[0]["queues"]["strict"] for _ in range(5)]
+
+    assert [(each["moved"], sum(each["refused"].values())) for each in reports] == [(1, 1), *[(0, 1)] * 4]
 
 
 @pytest.mark.parametrize("broker", ["rabbitmq"])

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from relet.contrib.celery.old_broker import OldBroker, Remainder
 
 _PROGRESS_INTERVAL_US = 2 * SECOND
-_REPEAT = "No task was lost. Next: run the same command again."
+_REPEAT = "No task was lost. Next: remove the cause, and run the same command again."
 _COLUMNS = (
     Column("QUEUE", lambda move: move.queue),
     Column("FOUND", lambda move: f"{move.found:,}", right=True),
@@ -42,15 +42,13 @@ def configure(parser: Parser) -> None:
 
 def run(_host: CommandHost, args: Namespace, out: Output) -> None:
     bridge = _load_bridge(args, out)
-    from relet.contrib.celery.broker_move import QueueMove, named_queues
     from relet.contrib.celery.old_broker import BrokerFailed, open_old_broker
 
-    given = sorted({name.strip() for name in (args.queues or "").split(",")} - {""})
-    queues = given or named_queues(bridge.celery)
     try:
         with open_old_broker(bridge.celery) as (broker, url):
             out.info(f"broker {url}")
-            moves = [QueueMove(queue, count, left=count) for queue in queues for count in [broker.count(queue)]]
+            moves = _plan(bridge, broker, args, out)
+            queues = [move.queue for move in moves if not move.is_foreign]
             remainder = broker.remainder(queues)
             if _confirm(moves, remainder, args, out):
                 _move(bridge, broker, moves, out)
@@ -74,8 +72,23 @@ def _load_bridge(args: Namespace, out: Output) -> Bridge:
     return bridge
 
 
+def _plan(bridge: Bridge, broker: OldBroker, args: Namespace, out: Output) -> list[QueueMove]:
+    """Choose the queues, and count their messages."""
+    from relet.contrib.celery.broker_move import QueueMove, has_router_function, named_queues, own_queues
+
+    given = sorted({name.strip() for name in (args.queues or "").split(",")} - {""})
+    if not given and has_router_function(bridge.celery):
+        out.info("warning: if the function in task_routes chooses further queues by the arguments, move them with -Q")
+    own = given or own_queues(bridge.celery)
+    counts = {queue: broker.count(queue) for queue in given or named_queues(bridge.celery)}
+    return [
+        QueueMove(queue, count, left=count, is_foreign=queue not in own and bool(count and broker.consumers([queue])))
+        for queue, count in counts.items()
+    ]
+
+
 def _confirm(moves: Sequence[QueueMove], remainder: Remainder, args: Namespace, out: Output) -> bool:
-    if not (total := sum(move.found for move in moves)):
+    if not (total := sum(move.found for move in moves if not move.is_foreign)):
         return False
     if remainder.consumers and not args.dry_run:
         out.info(f"warning: the broker still has {plural(remainder.consumers, 'consumer')}; stop the old workers first")
@@ -112,7 +125,11 @@ def _report(moves: Sequence[QueueMove], remainder: Remainder, args: Namespace, o
             "RabbitMQ does not tell its clients about other queues, or about the messages that a stopping worker still "
             "holds. Check both with: rabbitmqctl list_queues name messages"
         )
-    findings = [*_left_in_queues(() if args.dry_run else moves), *_out_of_reach(remainder)]
+    for move in moves:
+        if (gone := move.found - move.moved - move.repeats - move.left) > 0:
+            out.info(f"{plural(gone, 'message')} of queue {move.queue} had expired, or went to a consumer")
+    tried = [move for move in moves if move.is_foreign or not args.dry_run]
+    findings = [*_left_in_queues(tried), *_out_of_reach(remainder, {move.queue for move in moves})]
     if findings and not args.dry_run:
         raise CommandError(Exit.REFUSED, "the broker is still needed", *findings)
     for finding in findings:
@@ -123,14 +140,19 @@ def _left_in_queues(moves: Sequence[QueueMove]) -> Iterator[str]:
     for move in moves:
         for reason, count in move.refused.items():
             yield f"{plural(count, 'message')} of queue {move.queue} cannot be moved. {reason}."
-        if arrived := move.left - move.refused.total():
+        if move.is_foreign:
             yield (
-                f"Queue {move.queue} has got {plural(arrived, 'more message')} meanwhile. Set CELERY_LOADER in every "
-                "sender, and run this again."
+                f"Queue {move.queue} was left alone, because it may be another service's and the broker has a consumer. "
+                f"When its workers have switched to this store, pass -Q {move.queue}."
+            )
+        elif rest := move.left - move.refused.total():
+            yield (
+                f"Queue {move.queue} still has {plural(rest, 'waiting message')}. Check that every sender has "
+                "CELERY_LOADER, and run this again."
             )
 
 
-def _out_of_reach(remainder: Remainder) -> Iterator[str]:
+def _out_of_reach(remainder: Remainder, listed: set[str]) -> Iterator[str]:
     if remainder.consumers:
         yield (
             f"It has {plural(remainder.consumers, 'live consumer')}, which may hold countdowns. Stop the old workers, "
@@ -147,4 +169,5 @@ def _out_of_reach(remainder: Remainder) -> Iterator[str]:
             "they are due. Run this again until they have passed."
         )
     for queue, count in (remainder.other_queues or {}).items():
-        yield f"Its queue {queue} has {plural(count, 'message')}. If they are this application's, pass -Q {queue}."
+        if queue not in listed:
+            yield f"Its queue {queue} has {plural(count, 'message')}. If they are this application's, pass -Q {queue}."

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any, cast
 
@@ -16,10 +17,11 @@ from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.canvas import index_relatives, related_ids
+from relet.contrib.celery.history import revoked_key
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import Message, Route, Sending
 from relet.contrib.celery.old_broker import OldBroker, Taken
-from relet.contrib.celery.routing import is_broadcast
+from relet.contrib.celery.routing import is_broadcast, routed_queue
 from relet.contrib.celery.transport import to_message
 from relet.errors import UsageError
 from relet.formats.textsafe import describe
@@ -47,15 +49,31 @@ class QueueMove(msgspec.Struct):
     """The messages that are still in the broker's queue, including those that have arrived since."""
     refused: Counter[str] = msgspec.field(default_factory=Counter[str])
     """The numbers of the messages that cannot become jobs, by reason."""
+    is_foreign: bool = False
+    """Whether the queue was left alone, because it has a consumer and none of the application's tasks is routed to it."""
 
 
 def named_queues(celery: Any) -> list[str]:
     """Return the queues that the application names in its settings, its routes, its tasks and its periodic tasks."""
     options: list[Mapping[str, Any]] = [entry.get("options") or {} for entry in celery.conf.beat_schedule.values()]
-    options += [{"queue": getattr(task, "queue", None)} for task in celery.tasks.values()]
-    # Router functions have added their queues to `amqp.queues` when Relet routed the tasks to declare them.
     named = [*celery.amqp.queues.values(), *(each.get("queue") for each in (*options, *_listed_routes(celery)))]
-    return sorted({str(getattr(queue, "name", queue)) for queue in named if queue and not is_broadcast(queue)})
+    names = {str(getattr(queue, "name", queue)) for queue in named if queue and not is_broadcast(queue)}
+    return sorted(names | own_queues(celery))
+
+
+def own_queues(celery: Any) -> set[str]:
+    """Return the queues to which the routes send the application's own tasks, as far as that needs no arguments."""
+    queues: set[str] = set()
+    for name in celery.tasks:
+        with suppress(Exception):  # A router function may read the arguments.
+            if not is_broadcast(celery.amqp.queues.get(queue := routed_queue(celery, name, ((), {}), {}))):
+                queues.add(queue)
+    return queues
+
+
+def has_router_function(celery: Any) -> bool:
+    """Return whether code chooses queues, so that `named_queues` may miss some."""
+    return not all(isinstance(router, routes.MapRoute) for router in celery.amqp.routes)
 
 
 def _listed_routes(celery: Any) -> Iterator[Mapping[str, Any]]:
@@ -68,7 +86,7 @@ def _listed_routes(celery: Any) -> Iterator[Mapping[str, Any]]:
 
 def move_queue(bridge: Bridge, broker: OldBroker, move: QueueMove, on_progress: Callable[[], object]) -> None:
     """Move as many messages as `move` has found, and count them in it. Raises StoreError and the broker's errors."""
-    remaining = move.found
+    remaining = 0 if move.is_foreign else move.found
     try:
         while remaining > 0 and (taken := broker.take(move.queue, min(BATCH, remaining))):
             remaining -= len(taken)
@@ -96,9 +114,17 @@ def _move_batch(bridge: Bridge, broker: OldBroker, move: QueueMove, batch: list[
     created = [job for job, (_, is_new) in zip(jobs, answers, strict=True) if is_new]
     if related := [job for job in created if job.options.related_ids]:
         index_relatives(bridge, related)
+    _cancel_revoked(bridge, jobs)
     broker.remove(stored)
     move.moved += len(created)
     move.repeats += len(jobs) - len(created)
+
+
+def _cancel_revoked(bridge: Bridge, jobs: list[NewJob]) -> None:
+    """Revoke again the tasks that were revoked before they had a job. The mark could expire during a long countdown."""
+    task_ids = {revoked_key(task_id): task_id for job in jobs if (task_id := job.options.external_id)}
+    if marked := bridge.read(lambda store: store.read_values(list(task_ids))):
+        bridge.celery.control.revoke([task_ids[key] for key, _ in marked])
 
 
 def _reason(error: Exception) -> str:

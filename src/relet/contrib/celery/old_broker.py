@@ -13,6 +13,8 @@ from relet.formats.redact import redact_url
 from relet.formats.textsafe import describe
 from relet.introspection.celery import kombu_errors, kombu_json
 
+DELIVERY_TIMEOUT_S = 3
+_DELIVERY_COUNT = "x-delivery-count"
 _DELAY_QUEUES = tuple(f"celery_delayed_{level}" for level in range(28))
 """The queues of RabbitMQ in which countdowns wait if the application uses quorum queues."""
 
@@ -57,6 +59,10 @@ class OldBroker(Protocol):
         """Return the messages that were taken from a queue and not removed."""
         ...
 
+    def consumers(self, queues: Sequence[str]) -> int | None:
+        """Return the number of consumers that may read these queues, or None if the broker does not tell."""
+        ...
+
     def remainder(self, queues: Sequence[str]) -> Remainder:
         """Return what a move of these queues cannot reach."""
         ...
@@ -98,28 +104,47 @@ class RabbitMQ:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
         self._channel = connection.channel()
+        self._returned: dict[int, Any] = {}
+        """The taken messages that a quorum queue has got back before, by their delivery tags."""
 
     def count(self, queue: str) -> int:
         return self._size(queue)[0]
 
     def take(self, queue: str, limit: int) -> list[Taken]:
-        taken: list[Taken] = []
-        while len(taken) < limit and (raw := self._channel.basic_get(queue)) is not None:
-            taken.append(Taken(self._channel.message_to_python(raw), raw.delivery_tag))
-        return taken
+        """Consume the messages, because a quorum queue with a single active consumer refuses `basic_get`."""
+        received: list[Any] = []
+        self._channel.basic_qos(0, limit, False)
+        consumer = self._channel.basic_consume(queue, callback=received.append)
+        with suppress(TimeoutError):  # Some of the counted messages may have expired.
+            while len(received) < limit:
+                self._connection.drain_events(timeout=DELIVERY_TIMEOUT_S)
+        self._channel.basic_cancel(consumer)
+        self._returned |= {
+            raw.delivery_tag: raw for raw in received if raw.headers and raw.headers.get(_DELIVERY_COUNT)
+        }
+        return [Taken(self._channel.message_to_python(raw), raw.delivery_tag) for raw in received]
 
     def remove(self, taken: Sequence[Taken]) -> None:
         for each in taken:
             self._channel.basic_ack(each.receipt)
+            self._returned.pop(each.receipt, None)
 
-    def give_back(self, queue: str) -> None:  # noqa: ARG002  one queue is moved at a time
+    def give_back(self, queue: str) -> None:
+        """Close the channel. A quorum queue drops a message that is returned too often, so a copy replaces such a one."""
+        for tag, raw in self._returned.items():
+            del raw.headers[_DELIVERY_COUNT]
+            self._channel.basic_publish_confirm(raw, routing_key=queue)
+            self._channel.basic_ack(tag)
+        self._returned = {}
         self._channel.close()
         self._channel = self._connection.channel()
 
+    def consumers(self, queues: Sequence[str]) -> int:
+        return sum(self._size(queue)[1] for queue in queues)
+
     def remainder(self, queues: Sequence[str]) -> Remainder:
         """Count the consumers and the countdowns. AMQP has no way to list queues or to count unacknowledged messages."""
-        consumers = sum(self._size(queue)[1] for queue in queues)
-        return Remainder(consumers, None, sum(map(self.count, _DELAY_QUEUES)))
+        return Remainder(self.consumers(queues), None, sum(map(self.count, _DELAY_QUEUES)))
 
     def _size(self, queue: str) -> tuple[int, int]:
         """Return the numbers of ready messages and of consumers."""
@@ -178,9 +203,16 @@ class Redis:
 
         self._client.transaction(put_in_front, held)
 
+    def consumers(self, queues: Sequence[str]) -> int | None:  # noqa: ARG002  Redis does not tell
+        """Count the connections that wait for a message in this database. Redis does not tell for which queue."""
+        database = str(self._channel.pool.connection_kwargs.get("db", 0))
+        with suppress(self._redis.ResponseError):  # Some hosted servers forbid this command.
+            return sum(each["cmd"] == "brpop" and each["db"] == database for each in self._client.client_list())
+        return None
+
     def remainder(self, queues: Sequence[str]) -> Remainder:
         others = {name: count for name in sorted(self._bound_queues() - {*queues}) if (count := self.count(name))}
-        return Remainder(self._consumers(), self._unacknowledged(queues), other_queues=others)
+        return Remainder(self.consumers(queues), self._unacknowledged(queues), other_queues=others)
 
     def _lists(self, queue: str) -> list[str]:
         """Return the keys of a queue's lists, of which each step of priorities has one, the most urgent first."""
@@ -195,13 +227,6 @@ class Redis:
             return self._channel.message_to_python(kombu_json.loads(payload))
         except (ValueError, LookupError, TypeError, AttributeError):
             return None
-
-    def _consumers(self) -> int | None:
-        """Count the connections that wait for a message in this database. Redis does not tell for which queue."""
-        database = str(self._channel.pool.connection_kwargs.get("db", 0))
-        with suppress(self._redis.ResponseError):  # Some hosted servers forbid this command.
-            return sum(each["cmd"] == "brpop" and each["db"] == database for each in self._client.client_list())
-        return None
 
     def _unacknowledged(self, queues: Sequence[str]) -> int:
         """Count the messages that workers hold, or held when they were killed, unless they came from other queues."""
