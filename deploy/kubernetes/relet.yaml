@@ -245,11 +245,9 @@ spec:
           livenessProbe:
             exec:
               command:
-              - relet
-              - up
-              - status
-              - --folder
-              - /run/relet/up
+              - sh
+              - -c
+              - relet up status --json --folder /run/relet/up | grep '"state":' | grep -qv stopped
             periodSeconds: 60
             timeoutSeconds: 30
 ---

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,9 +19,11 @@ from relet.formats.duration import to_us
 from relet.settings import Settings
 from relet.settings.table import TABLE
 from relet.supervise.config import programs
+from relet.supervise.control import Stop
 from tests.deploy.chart import DEPLOY, EXAMPLES, deployment_specs, rendered
 from tests.docs.pages import ROOT, blocks_of
 from tests.docs.test_commands import flaw
+from tests.support.up import Up
 
 DOCKERFILE = (DEPLOY / "docker" / "Dockerfile").read_text("utf-8")
 APP = DEPLOY / "docker" / "app"
@@ -121,6 +125,23 @@ def test_container_health_probes_use_routes_that_the_web_server_serves() -> None
     assert f"EXPOSE {PORT}" in DOCKERFILE
     check = compose("compose.postgresql.yaml")["services"]["web"]["healthcheck"]["test"][-1]
     assert any(f"http://127.0.0.1:{PORT}{path}'" in check for path in answered)
+
+
+@pytest.mark.slow
+def test_worker_pod_is_alive_while_its_program_crashes_but_not_once_it_is_stopped(tmp_path: Path) -> None:
+    probe = pods()["relet-worker"]["containers"][0]["livenessProbe"]["exec"]["command"]
+    env = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"}
+    with Up(tmp_path, {"primary": {"command": "false"}}) as up:
+        command = [word.replace("/run/relet/up", str(up.place.folder)) for word in probe]
+
+        def is_alive() -> bool:
+            return subprocess.run(command, env=env, capture_output=True, check=False).returncode == 0
+
+        up.until("primary", "waiting", "errored")
+        assert is_alive()
+        up.ask(Stop(("primary",)))
+        assert not is_alive()
+    assert not is_alive()
 
 
 def test_containers_run_as_non_root_with_read_only_file_system() -> None:
@@ -287,7 +308,7 @@ def test_group_inherits_probes_only_with_the_command_that_they_fit(tmp_path: Pat
     assert list(found(same, "command")) == [["celery", "worker"], ["ping"]]
     assert list(found(own, "command")) == [["other"], ["check"]]
     assert native["args"][:3] == ["up", "--only", "mail"]
-    assert [command[0] for command in found(native, "command")] == ["relet", "check", "relet"]
+    assert [command[0] for command in found(native, "command")] == ["relet", "check", "sh"]
     assert "replicas" not in made["relet-worker-same"]
 
 

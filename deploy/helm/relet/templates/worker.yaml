@@ -93,8 +93,13 @@ readinessProbe:
   exec: {command: [relet, up, status, --ready, --folder, /run/relet/up]}
   periodSeconds: 30
   timeoutSeconds: 10
-livenessProbe: # Checks only the supervisor, which monitors the worker itself.
-  exec: {command: [relet, up, status, --folder, /run/relet/up]}
+# The supervisor restarts a worker that crashes or hangs, but not one that an operator has drained or stopped.
+livenessProbe:
+  exec:
+    command:
+      - sh
+      - -c
+      - relet up status --json --folder /run/relet/up | grep '"state":' | grep -qv stopped
   periodSeconds: 60
   timeoutSeconds: 30
 {{- end }}
