@@ -28,13 +28,18 @@ def stop(*_):
     while not os.path.exists("go"):
         time.sleep(0.01)
     pathlib.Path("stopped").touch()
+    print("stopped")
     sys.exit()
 signal.signal(signal.SIGTERM, stop)
 signal.signal(signal.SIGQUIT, lambda *_: pathlib.Path("quit").touch())
 pathlib.Path("pids").write_text(f"{os.getpid()} {job.pid}")
 time.sleep(600)
 """
-WORKER = f"from relet.work.supervised.announcement import announce_worker\nannounce_worker({HOUR})\n{SERVER}"
+WORKER = f"""
+from relet.work.supervised.announcement import announce_worker, on_end_of_grace
+on_end_of_grace(lambda: pathlib.Path("requeued").touch())
+announce_worker({HOUR})
+{SERVER}"""
 LAUNCHERS: dict[str, Callable[[list[str]], list[str]]] = {
     "none": lambda command: command,
     "shell": lambda command: ["sh", "-c", f"{shlex.join(command)}; true"],
@@ -94,6 +99,18 @@ def test_all_processes_of_another_program_get_the_signal(tmp_path: Path, launche
         finish(harness, tmp_path)
 
 
+def test_readers_of_the_output_of_a_worker_are_spared(tmp_path: Path) -> None:
+    command = f"sleep 600 & echo $! > sibling; {shlex.join(python(WORKER))} | cat | tee log"
+    with FleetHarness(tmp_path) as harness:
+        start(harness, tmp_path, ["sh", "-c", command])
+        harness.fleet.each(Slot.stop)
+
+        until(lambda: not alive([int((tmp_path / "sibling").read_text())]))
+        until((tmp_path / "stopping").exists)
+        (tmp_path / "go").touch()
+        until(lambda: (tmp_path / "log").read_text() == "stopped\n")
+
+
 def test_process_that_ignores_the_signal_does_not_delay_the_stop(tmp_path: Path) -> None:
     deaf = SERVER.replace("signal.SIGTERM, stop", "signal.SIGTERM, signal.SIG_IGN")
     with FleetHarness(tmp_path) as harness:
@@ -127,6 +144,17 @@ def test_urgent_stop_does_not_wait_for_the_grace(tmp_path: Path, method: Callabl
         start(harness, tmp_path, python(WORKER))
         harness.fleet.each(method)
         assert time_until_kill(harness) <= 30 * SECOND
+
+
+def test_fast_stop_ends_the_grace_of_a_worker_behind_a_shell(tmp_path: Path) -> None:
+    with FleetHarness(tmp_path) as harness:
+        start(harness, tmp_path, LAUNCHERS["shell"](python(WORKER)))
+        harness.fleet.each(Slot.stop)
+        until((tmp_path / "stopping").exists)
+        assert not (tmp_path / "requeued").exists()
+
+        harness.fleet.each(Slot.stop_fast)
+        until((tmp_path / "requeued").exists)
 
 
 def test_reload_waits_until_the_new_worker_has_announced_itself(tmp_path: Path) -> None:

@@ -9,13 +9,13 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from relet.supervise import socket_activation
-from relet.supervise.process_group import members_of, without_descendants
+from relet.supervise.process_group import members_of, stop_targets
 from relet.supervise.program import Program, ProgramKind
 from relet.work.executors.guard import has_ended, signal_to
 from relet.work.supervised import announcement
@@ -128,12 +128,11 @@ class SlotProcess:
         """Send the stop signal to a command that is not one of Relet's own. Return the grace of its workers, or 0.
 
         With `treekill`, the signal goes to the whole process group, because a shell does not pass it on. Only the
-        descendants of a worker are spared, because they run the jobs that it is going to finish.
+        processes that a worker needs to finish its jobs are spared.
         """
         members = members_of(self.pid)
-        announced = announcement.announced_workers(self._workers_file)
-        workers = {pid: grace_us for pid, grace_us in announced.items() if pid in members}
-        targets = without_descendants(members, workers) if self._treekill else set[int]()
+        workers = self._workers_among(members)
+        targets = stop_targets(members, workers) if self._treekill else set[int]()
         self._stopping = targets & workers.keys()
         if self._stopping:
             for pid in targets:
@@ -144,6 +143,15 @@ class SlotProcess:
         if self.pid in members and not members[self.pid].catches(number):
             self._stopping |= {pid for pid in targets if members[pid].catches(number)}
         return max(workers.values(), default=0)
+
+    def end_grace(self) -> None:
+        """Tell the workers inside a command that is stopping to requeue their running jobs."""
+        for pid in self._workers_among(members_of(self.pid)):
+            announcement.end_grace(pid)
+
+    def _workers_among(self, members: Collection[int]) -> dict[int, int]:
+        announced = announcement.announced_workers(self._workers_file)
+        return {pid: grace_us for pid, grace_us in announced.items() if pid in members}
 
     def signal(self, number: int, *, to_all: bool) -> None:
         """Send a signal to the process. With `to_all`, send it to the whole process group if `treekill` is on.

@@ -23,7 +23,17 @@ from relet.runtime.clock import SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
-from relet.supervise.lifecycle import Action, EmitEvent, Launch, ProcessState, Replaced, SendOrder, Signal, StopCommand
+from relet.supervise.lifecycle import (
+    Action,
+    EmitEvent,
+    EndGrace,
+    Launch,
+    ProcessState,
+    Replaced,
+    SendOrder,
+    Signal,
+    StopCommand,
+)
 from relet.supervise.memory import ProcessUsage, oom_kills, usage
 from relet.supervise.program import EXIT_CONFIG_ERROR, EXIT_UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
@@ -256,6 +266,8 @@ class Fleet:
                     self.children[number].signal(signal, to_all=to_all)
                 case StopCommand(number, signal) if number in self.children:
                     slot.processes[number].add_grace(self.children[number].stop(signal))
+                case EndGrace(number) if number in self.children:
+                    self.children[number].end_grace()
                 case EmitEvent(event, fields):
                     self._emit(event, **fields)
                 case Replaced(error) if self.rolling is not None:

@@ -77,6 +77,12 @@ class StopCommand(NamedTuple):
     signal: int
 
 
+class EndGrace(NamedTuple):
+    """The action of telling the workers inside another command to requeue their running jobs."""
+
+    number: int
+
+
 class EmitEvent(NamedTuple):
     """Tells the supervisor to log an event."""
 
@@ -90,7 +96,7 @@ class Replaced(NamedTuple):
     error: str = ""
 
 
-Action = Launch | SendOrder | Signal | StopCommand | EmitEvent | Replaced
+Action = Launch | SendOrder | Signal | StopCommand | EndGrace | EmitEvent | Replaced
 
 
 class ProcessState(msgspec.Struct):

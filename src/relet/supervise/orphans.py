@@ -19,9 +19,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from relet.supervise import strays
+from relet.supervise.process_group import members_of, stop_targets
 from relet.work.executors.guard import descendants, signal_to
+from relet.work.supervised.announcement import announced_workers, end_grace
 
 POLL_INTERVAL_S = 0.05
+REQUEUE_S = 2
+"""How long before it is killed a worker inside another command is told to requeue its jobs."""
+WORKERS_SUFFIX = ".workers"
+"""The suffix of the files beside RECORD in which such workers have announced themselves."""
 
 
 def main(record: Path) -> None:
@@ -29,15 +35,20 @@ def main(record: Path) -> None:
         signal.signal(number, signal.SIG_IGN)
     while os.read(0, 64):
         pass
-    remaining = read_record(record)
-    for orphan in remaining:
-        if orphan.needs_sigterm and orphan.is_running:
-            signal_to(-orphan.pid if orphan.mark else orphan.pid, signal.SIGTERM)
+    files = record.parent.glob(f"{record.stem}.*{WORKERS_SUFFIX}")
+    announced = {pid for file in files for pid in announced_workers(file)}
+    remaining = [
+        terminate(orphan, announced) if orphan.needs_sigterm and orphan.is_running else orphan
+        for orphan in read_record(record)
+    ]
     waited = 0.0
     while remaining:
         for orphan in remaining:
             if waited >= orphan.timeout_s and orphan.is_running:
                 kill(orphan)
+            elif waited >= orphan.timeout_s - REQUEUE_S:
+                for pid in orphan.running_workers:
+                    end_grace(pid)
         exited = [orphan for orphan in remaining if not orphan.is_running]
         if exited:
             strays.kill_marked({orphan.mark for orphan in exited if orphan.mark})
@@ -63,11 +74,34 @@ class Orphan(NamedTuple):
 
     It is used to find those descendants and kill them too. If it is empty, they are left running.
     """
+    workers: tuple[tuple[int, str], ...] = ()
+    """The PID and the start time of each worker inside the command. They may outlive their launcher."""
+
+    @property
+    def running_workers(self) -> list[int]:
+        return [pid for pid, start_time in self.workers if _is_running(pid, start_time)]
 
     @property
     def is_running(self) -> bool:
-        """Whether the process is still running, and its PID has not been reused."""
-        return bool(self.start_time) and strays.start_time_of(self.pid) == self.start_time
+        """Whether the process, or a worker that it has started, is still running."""
+        return _is_running(self.pid, self.start_time) or bool(self.running_workers)
+
+
+def _is_running(pid: int, start_time: str) -> bool:
+    """Return whether a process is still running, and its PID has not been reused."""
+    return bool(start_time) and strays.start_time_of(pid) == start_time
+
+
+def terminate(orphan: Orphan, announced: set[int]) -> Orphan:
+    """Send SIGTERM to the same processes of a command as the supervisor would. Return the orphan with its workers."""
+    members = members_of(orphan.pid)
+    workers = announced & (members.keys() if orphan.mark else {orphan.pid})
+    if orphan.mark and workers:
+        for pid in stop_targets(members, workers):
+            signal_to(pid, signal.SIGTERM)
+    else:
+        signal_to(-orphan.pid if orphan.mark else orphan.pid, signal.SIGTERM)
+    return orphan._replace(workers=tuple((pid, strays.start_time_of(pid)) for pid in workers))
 
 
 def read_record(record: Path) -> list[Orphan]:

@@ -28,13 +28,30 @@ def members_of(group: int) -> dict[int, Member]:
     return dict(_read_proc(group) if HAS_PROC else _run_ps(group))
 
 
-def without_descendants(members: Mapping[int, Member], ancestors: Collection[int]) -> set[int]:
-    """Return the PIDs of the members that do not descend from any of `ancestors`."""
+def stop_targets(members: Mapping[int, Member], workers: Collection[int]) -> set[int]:
+    """Return the PIDs of the members that get the stop signal.
+
+    The descendants of `workers` are spared, because they run the jobs. So are the readers of their output, such as
+    `tee`, because writing to a broken pipe would fail a job.
+    """
     remaining = set(members)
-    parents = set(ancestors)
+    parents = set(workers)
     while parents := {pid for pid in remaining if members[pid].parent in parents}:
         remaining -= parents
+    writers = set(workers)
+    while pipes := _pipes(writers, 1) | _pipes(writers, 2):
+        writers = {pid for pid in remaining if pid not in workers and _pipes([pid], 0) & pipes}
+        remaining -= writers
     return remaining
+
+
+def _pipes(pids: Collection[int], fd: int) -> set[str]:
+    """Return the pipes that these processes have open as descriptor `fd`. They are known only on Linux."""
+    files: set[str] = set()
+    for pid in pids:
+        with suppress(OSError):
+            files.add(str(Path(f"/proc/{pid}/fd/{fd}").readlink()))
+    return {file for file in files if file.startswith("pipe:")}
 
 
 def _read_proc(group: int) -> Iterator[tuple[int, Member]]:

@@ -120,7 +120,8 @@ class Program(msgspec.Struct, frozen=True):
     stop_signal: signal.Signals = signal.SIGTERM
     """The signal that stops a program other than a Relet worker or web server.
 
-    It goes to all processes of the program, except those that a worker has started for its jobs.
+    It goes to all processes of the program, except those that a worker has started for its jobs, or that read
+    its output.
     """
     kill_timeout_us: int = 30 * SECOND
     """The time from the stop signal to SIGKILL.

@@ -15,7 +15,6 @@ from relet.supervise import orphans, strays
 from relet.supervise.program import Program, ProgramKind
 
 _SUFFIX = ".children"
-_WORKERS_SUFFIX = ".workers"
 
 
 class ProcessRecord:
@@ -42,7 +41,7 @@ class ProcessRecord:
         """
         for stale_record in self._folder.glob(f"*{_SUFFIX}"):
             _start_watcher(stale_record, subprocess.DEVNULL)
-        for stale_file in self._folder.glob(f"*{_WORKERS_SUFFIX}"):
+        for stale_file in self._folder.glob(f"*{orphans.WORKERS_SUFFIX}"):
             stale_file.unlink(missing_ok=True)
         fd, name = mkstemp(_SUFFIX, dir=self._folder)
         os.close(fd)
@@ -72,7 +71,7 @@ class ProcessRecord:
 
     def workers_file(self, number: int) -> Path:
         """Return the file in which the workers inside the supervised process `number` announce themselves."""
-        return self._file.with_suffix(f".{number}{_WORKERS_SUFFIX}").absolute()
+        return self._file.with_suffix(f".{number}{orphans.WORKERS_SUFFIX}").absolute()
 
     def ensure_watcher(self) -> None:
         """Restart the helper process that stops all programs if the supervisor crashes, in case it has died itself."""

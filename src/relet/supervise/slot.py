@@ -21,6 +21,7 @@ from relet.supervise.lifecycle import (
     KILL,
     Action,
     EmitEvent,
+    EndGrace,
     ExitHistory,
     Finished,
     GaveUp,
@@ -150,6 +151,8 @@ class Slot:
             process.stop_stage, process.due_at = KILL, min(process.due_at or now, now + FAST_STOP_US)
             if process.program.reports:
                 actions.append(SendOrder(process.number, StopWorker()))
+            elif not process.is_unhealthy:
+                actions.append(EndGrace(process.number))
         return actions
 
     def kill(self, now: int) -> list[Action]:

@@ -167,6 +167,15 @@ class WorkerLifecycle:
         for worker in self._workers:
             worker.hurry()
 
+    def end_grace(self) -> None:
+        """Requeue the running jobs, as when the grace of a shutdown has run out. A signal handler may call this."""
+
+        def end() -> None:
+            for worker in self._workers:
+                worker.drain(0)
+
+        self._pending_actions.put(end)
+
     def pause(self) -> None:
         """Stop claiming jobs, and let running jobs finish without a time limit. The process stays alive."""
         if not (self.shutdown_requests or self._paused):

@@ -61,6 +61,30 @@ def test_task_that_outlasts_the_grace_is_killed(shop):
     until(lambda: not alive(pids))
 
 
+def test_task_is_requeued_when_the_grace_is_ended_early(shop):
+    running = shop.tasks.wait_late.delay("never")
+    with supervised(shop, BEHIND_SHELL, grace="1h") as up:
+        shop.await_event("waiting never")
+        up.terminate()
+        until(lambda: "draining: claiming no new jobs" in shop.log())
+        (worker,) = announcement.announced_workers(next(shop.path.rglob("*.workers")))
+        announcement.end_grace(worker)
+        up.wait(WAIT_SECONDS)
+
+    assert shop.job(running).state == "ready"
+
+
+def test_death_of_the_supervisor_does_not_fail_the_task(shop):
+    running = shop.tasks.wait_late.delay("never")
+    with supervised(shop, CELERY, grace="1h") as up:
+        shop.await_event("waiting never")
+        pids = descendants(up)
+        up.kill()
+        until(lambda: not alive(pids))
+
+    assert shop.job(running).state in ("ready", "running")
+
+
 def test_stop_kills_the_task_of_a_worker_that_cannot_announce_itself(shop):
     running = shop.tasks.wait.delay("never")
     with supervised(shop, ["env", "-u", announcement.VARIABLE, *CELERY], grace="1h") as up:

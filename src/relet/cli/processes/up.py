@@ -260,7 +260,10 @@ def run_scale(args: Namespace, out: Output) -> None:
 
 def _stop_supervisor(args: Namespace, out: Output) -> None:
     if state_dir_of(args).answers():
-        out.info("draining; repeat the command to requeue the running jobs instead")
+        out.info(
+            "draining; repeat the command to requeue the running jobs instead "
+            "(a Celery task without acks_late then becomes a dead letter)"
+        )
     send_request(args, End())
     out.info("stopped")
 

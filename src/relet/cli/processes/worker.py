@@ -236,7 +236,10 @@ def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) ->
 
     A worker under `relet up` ignores Ctrl-Z, and pauses only at its supervisor's request.
     """
+    from relet.work.supervised.announcement import on_end_of_grace
+
     lifecycle.install_handlers({"SIGTERM": lifecycle.terminate, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
+    on_end_of_grace(lifecycle.end_grace)
     on_suspend, on_continue = (None, None) if supervised else (lifecycle.pause, lifecycle.resume)
     others = {"SIGTSTP": on_suspend, "SIGCONT": on_continue, "SIGTTIN": None, "SIGTTOU": None, "SIGUSR1": None}
     lifecycle.install_handlers({"SIGHUP": lifecycle.end, **others}, only_if_default=True)

@@ -7,11 +7,15 @@ processes to it, and waits for its grace. The message goes through a file, becau
 from __future__ import annotations
 
 import os
+import signal
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 VARIABLE = "RELET_WORKERS_FILE"
 """The environment variable that names the file in which the workers of one supervised command list themselves."""
+END_OF_GRACE = "SIGURG"
+"""The signal that ends the grace of an announced worker early. Celery does not use it, and it is ignored by default."""
 
 
 def is_inside_command() -> bool:
@@ -24,6 +28,19 @@ def announce_worker(grace_us: int) -> None:
     if path := os.environ.get(VARIABLE):
         with suppress(OSError), Path(path).open("a") as file:
             file.write(f"{os.getpid()} {grace_us}\n")
+
+
+def on_end_of_grace(action: Callable[[], None]) -> None:
+    """Call `action` in a signal handler when the supervisor, if there is one, wants the running jobs requeued."""
+    if is_inside_command():
+        with suppress(ValueError):  # Only the main thread may install a handler.
+            signal.signal(signal.Signals[END_OF_GRACE], lambda *_: action())
+
+
+def end_grace(pid: int) -> None:
+    """Tell an announced worker to act as if its grace had run out."""
+    with suppress(OSError):
+        os.kill(pid, signal.Signals[END_OF_GRACE])
 
 
 def announced_workers(file: Path) -> dict[int, int]:

@@ -19,7 +19,7 @@ from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
-from relet.work.supervised.announcement import announce_worker
+from relet.work.supervised.announcement import announce_worker, on_end_of_grace
 from relet.work.system.fork_safety import at_fork
 from relet.work.worker import Worker
 
@@ -67,6 +67,7 @@ class ReletStep(bootsteps.StartStopStep):
             if finding.level == "warning":
                 get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
         signals.worker_shutting_down.connect(self._on_shutdown_signal)
+        on_end_of_grace(self._end_grace)
 
     @property
     def time_limits(self) -> tuple[float | None, float | None]:
@@ -161,6 +162,10 @@ class ReletStep(bootsteps.StartStopStep):
             if worker.is_draining:
                 worker.drain()  # After an operator's drain, this starts the grace.
         self.loop.wake.set()  # Otherwise the loop would notice the signal only at its next timer.
+
+    def _end_grace(self) -> None:
+        for worker in self._workers:
+            worker.drain(0)
 
     def _on_event(self, event: str, /, **fields: object) -> None:
         if event not in _LOGGED_BY_CELERY or fields.get("task") not in self._consumer.strategies:
