@@ -6,7 +6,7 @@ import pytest
 
 from relet.clock import SECOND, ManualClock
 from relet.work.signals import WorkerLifecycle
-from relet.work.supervised import announcement
+from relet.work.system import announcement
 
 
 def unstarted(clock: ManualClock) -> WorkerLifecycle:

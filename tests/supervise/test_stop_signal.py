@@ -36,7 +36,7 @@ pathlib.Path("pids").write_text(f"{os.getpid()} {job.pid}")
 time.sleep(600)
 """
 WORKER = f"""
-from relet.work.supervised.announcement import announce_worker, on_end_of_grace
+from relet.work.system.announcement import announce_worker, on_end_of_grace
 on_end_of_grace(lambda: pathlib.Path("requeued").touch())
 announce_worker({HOUR})
 {SERVER}"""

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from relet.supervise import strays
 from relet.supervise.process_group import members_of, stop_targets
 from relet.work.executors.guard import descendants, signal_to
-from relet.work.supervised.announcement import announced_workers, end_grace
+from relet.work.system.announcement import announced_workers, end_grace
 
 POLL_INTERVAL_S = 0.05
 REQUEUE_S = 2

@@ -18,7 +18,7 @@ from relet.formats.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
 from relet.runtime.clock import SECOND, Clock, SystemClock
 from relet.runtime.platform.greenlets import was_patched_too_late
-from relet.work.supervised import announcement
+from relet.work.system import announcement
 
 FOREVER = timedelta(microseconds=MAX_US)
 

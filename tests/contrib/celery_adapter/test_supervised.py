@@ -6,7 +6,7 @@ import sys
 import psutil
 import pytest
 
-from relet.work.supervised import announcement
+from relet.work.system import announcement
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.up import alive
 from tests.support.waiting import WAIT_SECONDS, until

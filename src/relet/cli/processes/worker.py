@@ -129,7 +129,7 @@ def run(args: Namespace, out: Output) -> int:
         return run_reloading([word for word in args.command_line if word != "--reload"], out)
     from relet.cli.lookup import find_app
     from relet.work.burst import Burst
-    from relet.work.supervised.announcement import announce_worker
+    from relet.work.system.announcement import announce_worker
 
     enable_stack_dumps()
     supervision = _connect_to_supervisor()
@@ -236,7 +236,7 @@ def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) ->
 
     A worker under `relet up` ignores Ctrl-Z, and pauses only at its supervisor's request.
     """
-    from relet.work.supervised.announcement import on_end_of_grace
+    from relet.work.system.announcement import on_end_of_grace
 
     lifecycle.install_handlers({"SIGTERM": lifecycle.terminate, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
     on_end_of_grace(lifecycle.end_grace)

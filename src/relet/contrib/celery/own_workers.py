@@ -6,7 +6,7 @@ from typing import Any
 
 from relet.introspection.celery import drop_connections, signals, testing_worker
 from relet.logs import get_logger
-from relet.work.supervised.announcement import announce_worker
+from relet.work.system.announcement import announce_worker
 
 
 class OwnWorkers:

@@ -19,7 +19,7 @@ from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
-from relet.work.supervised.announcement import announce_worker, on_end_of_grace
+from relet.work.system.announcement import announce_worker, on_end_of_grace
 from relet.work.system.fork_safety import at_fork
 from relet.work.worker import Worker
 
