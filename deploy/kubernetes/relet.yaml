@@ -187,6 +187,8 @@ spec:
                   name: relet
             - name: RELET_GRACE
               value: 30s
+            - name: RELET_UP_MUST_RUN
+              value: "1"
             - name: FORWARDED_ALLOW_IPS
               value: 127.0.0.1
       containers:
@@ -217,6 +219,8 @@ spec:
                   name: relet
             - name: RELET_GRACE
               value: 30s
+            - name: RELET_UP_MUST_RUN
+              value: "1"
             - name: FORWARDED_ALLOW_IPS
               value: 127.0.0.1
           startupProbe:
@@ -245,9 +249,11 @@ spec:
           livenessProbe:
             exec:
               command:
-              - sh
-              - -c
-              - relet up status --json --folder /run/relet/up | grep '"state":' | grep -qv stopped
+              - relet
+              - up
+              - status
+              - --folder
+              - /run/relet/up
             periodSeconds: 60
             timeoutSeconds: 30
 ---

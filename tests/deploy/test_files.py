@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
+from relet.cli.processes.up_status import MUST_RUN_VARIABLE
 from relet.clock import SECOND
 from relet.formats.duration import to_us
 from relet.settings import Settings
@@ -98,6 +99,7 @@ def test_relet_commands_are_found_in_the_docker_and_kubernetes_files() -> None:
 
 def test_every_relet_environment_variable_in_the_deployment_files_is_a_real_setting() -> None:
     named = set(re.findall(r"\bRELET_[A-Z_]+", DOCKERFILE + str(resources()) + str(list(services()))))
+    named.remove(MUST_RUN_VARIABLE)
     assert named >= {"RELET_URL", "RELET_GRACE", "RELET_LOCK_DIR"}
     assert named <= SETTINGS
 
@@ -129,8 +131,10 @@ def test_container_health_probes_use_routes_that_the_web_server_serves() -> None
 
 @pytest.mark.slow
 def test_worker_pod_is_alive_while_its_program_crashes_but_not_once_it_is_stopped(tmp_path: Path) -> None:
-    probe = pods()["relet-worker"]["containers"][0]["livenessProbe"]["exec"]["command"]
-    env = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"}
+    container = pods()["relet-worker"]["containers"][0]
+    probe = container["livenessProbe"]["exec"]["command"]
+    variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
+    env = {**os.environ, **variables, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.defpath}"}
     with Up(tmp_path, {"primary": {"command": "false"}}) as up:
         command = [word.replace("/run/relet/up", str(up.place.folder)) for word in probe]
 
@@ -308,7 +312,7 @@ def test_group_inherits_probes_only_with_the_command_that_they_fit(tmp_path: Pat
     assert list(found(same, "command")) == [["celery", "worker"], ["ping"]]
     assert list(found(own, "command")) == [["other"], ["check"]]
     assert native["args"][:3] == ["up", "--only", "mail"]
-    assert [command[0] for command in found(native, "command")] == ["relet", "check", "sh"]
+    assert [command[0] for command in found(native, "command")] == ["relet", "check", "relet"]
     assert "replicas" not in made["relet-worker-same"]
 
 

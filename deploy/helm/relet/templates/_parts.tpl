@@ -102,6 +102,9 @@ initContainers:
 {{- with .group.slots | default .Values.worker.slots }}
 - {name: RELET_SLOTS, value: "{{ int . }}"}
 {{- end }}
+{{- if and .group.program (not .group.command) }}
+- {name: RELET_UP_MUST_RUN, value: "1"}
+{{- end }}
 - {name: FORWARDED_ALLOW_IPS, value: {{ .Values.web.forwardedAllowIps | quote }}}
 {{- end -}}
 

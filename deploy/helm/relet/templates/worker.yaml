@@ -94,12 +94,9 @@ readinessProbe:
   periodSeconds: 30
   timeoutSeconds: 10
 # The supervisor restarts a worker that crashes or hangs, but not one that an operator has drained or stopped.
+# RELET_UP_MUST_RUN makes this probe fail in that case. An image of an earlier release would refuse a new flag.
 livenessProbe:
-  exec:
-    command:
-      - sh
-      - -c
-      - relet up status --json --folder /run/relet/up | grep '"state":' | grep -qv stopped
+  exec: {command: [relet, up, status, --folder, /run/relet/up]}
   periodSeconds: 60
   timeoutSeconds: 30
 {{- end }}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from argparse import Namespace
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,6 +18,9 @@ from relet.runtime.clock import SECOND
 from relet.settings.sources import project_dir
 from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
 from relet.supervise.state_dir import FOLDER, StateDirectory
+
+MUST_RUN_VARIABLE = "RELET_UP_MUST_RUN"
+"""If it is set, `relet up status` fails once all processes are stopped. The Helm chart's liveness probe relies on it."""
 
 
 def state_dir_of(args: Namespace) -> StateDirectory:
@@ -74,6 +78,8 @@ def run_status(args: Namespace, out: Output) -> int:
         return Exit.OK
     answer = send_request(args, AskStatus(tuple(args.names)))
     print_slots(answer, out)
+    if os.environ.get(MUST_RUN_VARIABLE) and all(slot.state == "stopped" for slot in answer.slots):
+        return Exit.UNHEALTHY
     return Exit.UNHEALTHY if args.ready and not _all_ready(answer.slots) else Exit.OK
 
 
