@@ -10,8 +10,8 @@ from tests.docs.pages import ROOT, pages
 PROXY = re.compile(
     r"\b(?:(?<!no )(?<!RDS )prox(?:y|ies)|proxy_pass|nginx|caddy|traefik|ingress|tunnel|load balancer)\b", re.IGNORECASE
 )
-AUTH_ON = re.compile(r'--auth on\b|--auth, "on"')
-WEB_COMMAND = re.compile(r'\[web,.*|"relet web --.*')
+AUTH_ON = re.compile(r'--auth on\b|--auth"?, ?"on"')
+WEB_COMMAND = re.compile(r'\["?web"?,.*|"relet web --.*')
 
 DEPLOY_FILES = sorted(path for path in (ROOT / "deploy").rglob("*") if path.suffix in (".yaml", ".yml", ".toml"))
 

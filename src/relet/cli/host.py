@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from relet.app.handles import Job
     from relet.job.job import NewJob
     from relet.rules.limits.breaker import Breaker
+    from relet.rules.schedules.schedule import Schedule
 
 P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
@@ -126,7 +127,7 @@ class CommandHost(ExitStack):
             return None
 
     @property
-    def _declared_schedules(self) -> Mapping[str, object]:
+    def _declared_schedules(self) -> Mapping[str, Schedule]:
         """The periodic tasks that the App declares with `@app.routine`, or an empty mapping if there is no App."""
         return {} if self.app is None else self.app._declared_schedules
 

@@ -24,6 +24,7 @@ from relet.store.port.page import MAX_PAGE_SIZE
 if TYPE_CHECKING:
     from relet.job.job import NewJob
     from relet.rules.limits.breaker import Breaker
+    from relet.rules.schedules.schedule import Schedule
     from relet.runtime.clock import Clock
     from relet.runtime.clock import Ids as IdSource
     from relet.settings import Settings
@@ -109,7 +110,7 @@ class Host(Protocol):
         ...
 
     @property
-    def _declared_schedules(self) -> Mapping[str, object]:
+    def _declared_schedules(self) -> Mapping[str, Schedule]:
         """The routines (scheduled tasks) that this process's code declares, by name."""
         ...
 

@@ -233,7 +233,7 @@ def _of_function(function: str, routines: Iterable[Schedule]) -> Schedule | None
 
 
 def _declared_routine(call: Invocation, name: str) -> Schedule | None:
-    declared = cast("dict[str, Schedule]", call.app._declared_schedules)
+    declared = call.app._declared_schedules
     return declared.get(name) or _of_function(name, declared.values())
 
 

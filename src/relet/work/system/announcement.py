@@ -34,7 +34,7 @@ def on_end_of_grace(action: Callable[[], None]) -> None:
     """Call `action` in a signal handler when the supervisor, if there is one, wants the running jobs requeued."""
     if is_inside_command():
         with suppress(ValueError):  # Only the main thread may install a handler.
-            signal.signal(signal.Signals[END_OF_GRACE], lambda *_: action())
+            signal.signal(signal.Signals[END_OF_GRACE], lambda _number, _frame: action())
 
 
 def end_grace(pid: int) -> None:
