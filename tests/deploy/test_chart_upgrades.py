@@ -151,7 +151,7 @@ def test_old_release_is_upgraded_and_handed_to_its_autoscaler(
     autoscale(namespace, 6)
     namespace.helm("upgrade", "relet", CHART, reuse, "--set", "image=shop:2,worker.replicas=auto")
     assert replicas(namespace) == {"relet-web": 1, "relet-worker": 6, "relet-worker-mail": 4}
-    assert worker_env(namespace) == before
+    assert sorted(worker_env(namespace)) == sorted([*before, ("RELET_UP_MUST_RUN", "1")])
     assert ("RELET_SLOTS", "3") in before
     await_rollout(namespace, "shop:2")
 
@@ -177,7 +177,8 @@ def test_variable_that_the_old_chart_repeated_keeps_its_value(namespace: Namespa
         namespace.helm("upgrade", "relet", CHART, "--set-string", own)
         for deployment in namespace.list("deployments"):
             pod = deployment["spec"]["template"]["spec"]
-            assert [one["env"][2:] for one in (*pod["initContainers"], *pod["containers"])] == [expected, expected]
+            for container in (*pod["initContainers"], *pod["containers"]):
+                assert [one for one in container["env"] if one["name"] in ("RELET_SLOTS", "RELET_URL")] == expected
 
 
 def test_plain_manifests_are_handed_to_the_autoscaler_as_its_file_says(namespace: Namespace) -> None:
