@@ -52,7 +52,7 @@ _ARGUMENTS_OF_OPTIONS = {
 
 def find_broker_features(celery: Any) -> Findings:
     """Report each feature that will not carry over, with its replacement."""
-    calls = list(_known_calls(celery))
+    calls = list(known_calls(celery))
     named = [options["queue"] for _, options in calls if isinstance(options.get("queue"), kombu.Queue)]
     queues = [queue for queue in (*celery.amqp.queues.values(), *named) if not is_broadcast(queue)]
     exchanges = [binding.exchange for queue in queues for binding in bindings_of(queue) if binding.exchange]
@@ -72,7 +72,7 @@ def warn_of_expiration(task: str) -> None:
     get_logger("relet.celery").warning("%s. Instead, %s", *_ignored_expiration(task))
 
 
-def _known_calls(celery: Any) -> Iterator[tuple[str, Options]]:
+def known_calls(celery: Any) -> Iterator[tuple[str, Options]]:
     """Yield the options that routes, tasks and Beat's entries give to calls, each with a task's name or a pattern."""
     given: Any = celery.conf.task_routes
     for table in cast("list[Any]", given) if isinstance(given, list | tuple) else [given]:

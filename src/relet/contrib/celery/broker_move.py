@@ -7,15 +7,16 @@ message, so a move that is interrupted in between can be run again.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import known_calls
 from relet.contrib.celery.canvas import index_relatives, related_ids
 from relet.contrib.celery.history import revoked_key
 from relet.contrib.celery.jobs import build_job
@@ -55,8 +56,7 @@ class QueueMove(msgspec.Struct):
 
 def named_queues(celery: Any) -> list[str]:
     """Return the queues that the application names in its settings, its routes, its tasks and its periodic tasks."""
-    options: list[Mapping[str, Any]] = [entry.get("options") or {} for entry in celery.conf.beat_schedule.values()]
-    named = [*celery.amqp.queues.values(), *(each.get("queue") for each in (*options, *_listed_routes(celery)))]
+    named = [*celery.amqp.queues.values(), *(options.get("queue") for _, options in known_calls(celery))]
     names = {str(getattr(queue, "name", queue)) for queue in named if queue and not is_broadcast(queue)}
     return sorted(names | own_queues(celery))
 
@@ -74,14 +74,6 @@ def own_queues(celery: Any) -> set[str]:
 def has_router_function(celery: Any) -> bool:
     """Return whether code chooses queues, so that `named_queues` may miss some."""
     return not all(isinstance(router, routes.MapRoute) for router in celery.amqp.routes)
-
-
-def _listed_routes(celery: Any) -> Iterator[Mapping[str, Any]]:
-    """Yield the routes of `task_routes`, which may also be for tasks that only `send_task` names."""
-    for router in celery.amqp.routes:
-        if isinstance(router, routes.MapRoute):
-            for route in (*router.map.values(), *router.patterns.values()):
-                yield cast("Mapping[str, Any]", route) if isinstance(route, Mapping) else {"queue": route}
 
 
 def move_queue(bridge: Bridge, broker: OldBroker, move: QueueMove, on_progress: Callable[[], object]) -> None:
