@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from contextvars import Context
 from enum import StrEnum
 from typing import Any
 
@@ -111,6 +112,8 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     """True if a rescheduled job returns to the front of its queue, because its run paused the queue or a limit."""
     is_expected: bool = False
     """True if the job's dead letter is stored as resolved, and so raises no alert."""
+    log_context: Context | None = None
+    """The application's context variables, in which a failure is logged. They are not stored."""
 
     @property
     def is_failure(self) -> bool:

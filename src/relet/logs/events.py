@@ -15,6 +15,7 @@ from relet.formats.redact import redact
 from relet.formats.redacted_error import Frame, RedactedError
 from relet.formats.textsafe import describe, one_line, str_of
 from relet.logs import get_logger
+from relet.logs.job_context import JOB_ID_FIELD, TASK_FIELD
 from relet.logs.messages import level_of, template_for
 from relet.logs.redaction import attach_error
 from relet.runtime.clock import SECOND, Clock
@@ -155,6 +156,8 @@ class EventLogger:
         # Redact before escaping line breaks, or `\npassword=…` would read as "npassword" and not be recognized.
         message = one_line(redact(sentence + format_fields(remaining)))
         extra = {"relet": {"event": event, **fields}, "relet_message": sentence}
+        if "job" in fields:
+            extra |= {JOB_ID_FIELD: fields["job"], TASK_FIELD: fields.get("task", "")}
         return self._logger.makeRecord(self._logger.name, level, __file__, 0, message, (), None, event, extra)
 
 

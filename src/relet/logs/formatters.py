@@ -14,11 +14,13 @@ from relet.formats.redact import redact
 from relet.formats.redacted_error import redact_traceback
 from relet.formats.textsafe import one_line, str_of
 from relet.logs.events import format_fields
+from relet.logs.job_context import JOB_ID_FIELD, TASK_FIELD
 
 JobContext = Callable[[], Mapping[str, object]]
 """A function that returns the job, attempt and worker of the currently running code, to add to its log lines."""
 
-_NOT_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"relet", "relet_message", "message", "asctime", "taskName"}
+_OWN_ATTRIBUTES = {"relet", "relet_message", JOB_ID_FIELD, TASK_FIELD}
+_NOT_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"} | _OWN_ATTRIBUTES
 _COLOURS = {
     logging.DEBUG: "2",
     logging.INFO: "36",

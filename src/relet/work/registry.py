@@ -10,10 +10,13 @@ from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.task import AnyTask
+from relet.introspection.logging import add_to_log_records
 from relet.job.flow_versions import version_offers
 from relet.job.lateness import StartLimits
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy
+from relet.logs.job_context import job_fields
+from relet.store.connections.current import RUNNING
 from relet.work.cleanup.libraries import RunLibraries
 
 Registry = Mapping[str, AnyTask]
@@ -119,10 +122,17 @@ class RegisteredTask:
 
     def wrap(self, libraries: RunLibraries, *, lent: bool) -> None:
         """Wrap the task's function in the app's hooks, and in the cleanup that these libraries need."""
+        add_to_log_records(_fields_of_running_job)
         task = self.task
         self.fn = _wrap_task(task, task.fn, libraries, lent=lent)
         if task._spec.chunk is not None:
             self.chunk_fn = _wrap_task(task, task._spec.chunk.fn, libraries, lent=lent)
+
+
+def _fields_of_running_job() -> dict[str, str]:
+    """Return the log fields of the job that is running. For a step, that is its flow, and for a chunk, its first job."""
+    run = RUNNING.get(None)
+    return {} if run is None else job_fields(next(iter(run.running_claims), None))
 
 
 def _wrap_task(task: AnyTask, fn: Callable[..., Any], libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:

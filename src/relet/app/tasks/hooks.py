@@ -21,6 +21,7 @@ from relet.errors import DefinitionError, UsageError, Verdict
 from relet.formats.textsafe import describe
 from relet.job.steps import StepRow
 from relet.logs import get_logger
+from relet.logs.job_context import keep_failure_context
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -202,6 +203,8 @@ class HookScope:
     def __exit__(self, _kind: object, error: BaseException | None, _at: object) -> None:
         generator = self._generator
         traceback = None if error is None else error.__traceback__
+        if error is not None and self._hook.kind == "run":
+            keep_failure_context()
         try:
             next(generator) if error is None else generator.throw(error)
         except StopIteration:
@@ -222,6 +225,8 @@ class HookScope:
     async def __aexit__(self, _kind: object, error: BaseException | None, _at: object) -> None:
         generator = self._generator
         traceback = None if error is None else error.__traceback__
+        if error is not None and self._hook.kind == "run":
+            keep_failure_context()
         end: Awaitable[None] = anext(generator) if error is None else generator.athrow(error)
         try:
             await end

@@ -22,7 +22,10 @@ def report_unsuccessful_runs(taken: TurnSummary, emit: Emitter) -> None:
         job = str(UUID(bytes=settle.job_id))
         emit("job.fenced", job=job, task=settle.task, epoch=settle.epoch, ended=settle.ended.value)
     for settle in taken.unsuccessful:
-        report_run_end(settle, emit)
+        if settle.log_context is None:
+            report_run_end(settle, emit)
+        else:
+            settle.log_context.run(report_run_end, settle, emit)
 
 
 def report_run_end(settle: Settle, emit: Emitter) -> None:

@@ -14,10 +14,13 @@ from threading import Lock
 from typing import NamedTuple
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from relet.errors import UsageError
 from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
+from relet.logs.job_context import failure_context
 from relet.maintain.late_jobs import backlogs_behind
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, Rng, ticks
 from relet.runtime.events import Emitter, ignore
@@ -414,7 +417,10 @@ class Runner:
             self._close_accounts(run)
         if self.breakers.guarded:
             self._record_for_breakers(run, outcome)
-        self.ended.append((run.session_id, run.settle(outcome, self._rng)))
+        settle = run.settle(outcome, self._rng)
+        if outcome.ended is not _SUCCESS and outcome.started and settle.is_failure:
+            settle = replace(settle, log_context=failure_context())
+        self.ended.append((run.session_id, settle))
         self._announce_end()
         if not outcome.started and (backlogs := backlogs_behind(run.claim, run.options, outcome)):
             self.late_backlogs.update(dict.fromkeys(backlogs))
@@ -499,6 +505,7 @@ class Runner:
 
 _PASSED = Outcome(Ended.SUCCESS)
 _LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
+_SUCCESS = Ended.SUCCESS
 _SHOW = WriteMode.SHOW
 _TASK_AND_COUNTERS = attrgetter("task", "counters")
 _KEY = attrgetter("key")

@@ -11,7 +11,9 @@ from relet.contrib.celery.messages import Message, Route
 from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.contrib.celery.tasks import shown_result
 from relet.introspection.celery import states, worker_app
+from relet.introspection.logging import add_to_log_records
 from relet.job.job import Claim
+from relet.logs.job_context import job_fields
 from relet.runtime.clock import FAR_FUTURE
 
 
@@ -63,6 +65,7 @@ def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any
     if job.is_skipped:
         return None
     bridge = worker_app().relet_adapter.bridge
+    add_job_to_log_records()  # A child that was spawned has not inherited this.
     call = PoolCall(bridge, job)
     run_token = CURRENT_RUN.set(call)
     wait_token = OUTAGE_WAIT_US.set(_outage_wait_us(bridge, job))
@@ -71,6 +74,16 @@ def trace_job(job: PoolJob, trace: Callable[..., Any], *args: Any, **kwargs: Any
     finally:
         OUTAGE_WAIT_US.reset(wait_token)
         CURRENT_RUN.reset(run_token)
+
+
+def add_job_to_log_records() -> None:
+    """Name the job on the log records of tasks, and on those that Celery writes about them."""
+    add_to_log_records(_fields_of_current_call)
+
+
+def _fields_of_current_call() -> dict[str, str]:
+    call = CURRENT_RUN.get(None)
+    return {} if call is None else job_fields(call.claim)
 
 
 def _outage_wait_us(bridge: Bridge, job: PoolJob) -> int:

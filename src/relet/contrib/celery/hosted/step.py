@@ -14,6 +14,7 @@ from relet.app.adapter import load_adapter
 from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
 from relet.contrib.celery.hosted.loop import Loop
+from relet.contrib.celery.hosted.pool import add_job_to_log_records
 from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
@@ -61,6 +62,7 @@ class ReletStep(bootsteps.StartStopStep):
         at_fork(before=self._lock_log, after=self._unlock_log, in_child=self._unlock_log)
         self._adapter.step = self
         consumer.disable_rate_limits = True  # The store applies them, so that no claimed job waits here.
+        add_job_to_log_records()
         watch_pool(consumer.pool)
         load_adapter(consumer.app)
         for finding in self._adapter.findings():  # A consumer step may end the worker before this step starts.
