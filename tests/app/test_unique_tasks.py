@@ -93,7 +93,7 @@ def test_enqueue_can_override_the_deduplication_options_of_the_task(app: App, t:
     ("given", "match"),
     [
         ({"rerun": True}, "Set unique="),
-        ({"unique": "k", "max_wait": "1m"}, "Set debounce="),
+        ({"unique": "k", "max_wait": "1m"}, r"app\.queue\(name, max_wait="),
         (
             {"unique": "k", "rerun": True, "on_conflict": "raise"},
             "rerun=True cannot be combined with on_conflict='raise'",
@@ -107,7 +107,7 @@ def test_inconsistent_uniqueness_options_are_rejected(app: App, given: Any, matc
 
 def test_max_wait_option_is_rejected_without_the_debounce_option(app: App) -> None:
     task = app.task(name="t", unique="t")(lambda: None)
-    with pytest.raises(UsageError, match="Set debounce="):
+    with pytest.raises(UsageError, match=r"app\.queue\(name, max_wait="):
         task.options(max_wait="1m")
 
 

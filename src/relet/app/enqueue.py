@@ -6,8 +6,8 @@ They build jobs from calls and write them to the store, either in a transaction 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import partial
 from itertools import takewhile
@@ -54,6 +54,8 @@ from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import Enqueued
 
 R = TypeVar("R")
+
+_IS_INLINE_RUN_HELD = ContextVar("relet_inline_run_held", default=False)
 Callbacks = Sequence[tuple[Call[Any], After]]
 """The callbacks of a batch, as pairs of the task call to run and its trigger, such as "all jobs have succeeded"."""
 
@@ -147,7 +149,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def _run_now(self, call: Call[R]) -> Trial[R]:
         """Run one call immediately in this process, without a store. This implements `task.run_now`."""
         task = call.task
-        encoded = task._codec.encode_args(call.args, call.kwargs)
+        encoded = task._encode_args(call.args, call.kwargs)
         detached = DetachedRun(task.name, self.clock, self.ids, self.prices)
         return run_detached(task._direct_fn, task._takes_context, task._codec, encoded, detached)
 
@@ -372,9 +374,25 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """
         if self._is_overridden and answers:
             self._delete_on_rollback(answers)
-        if self._when_enqueued is not None and self._shared_store.transaction is None and not atomic_transaction():
-            self._when_enqueued()
+        if self._when_enqueued is not None and not _IS_INLINE_RUN_HELD.get():
+            self._run_inline()
         return answers
+
+    def _run_inline(self) -> bool:
+        """Let a test run the new jobs now. Return False outside of such tests, or if the jobs await a commit."""
+        if self._when_enqueued is None or self._shared_store.transaction is not None or atomic_transaction():
+            return False
+        self._when_enqueued()
+        return True
+
+    @contextmanager
+    def _holding_inline_run(self) -> Generator[None]:
+        """Keep a test from running the jobs that this block enqueues, until the caller calls `_run_inline`."""
+        token = _IS_INLINE_RUN_HELD.set(True)
+        try:
+            yield
+        finally:
+            _IS_INLINE_RUN_HELD.reset(token)
 
     def _follow_rollback(
         self, given_tx: object | None, jobs: Sequence[NewJob], answers: list[Enqueued]

@@ -6,8 +6,15 @@ The names do not work, but each error shows the Relet equivalent.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from typing import NoReturn
+from inspect import Parameter, Signature
+from typing import Any, NoReturn
 
+MAX_WAIT_WITHOUT_DEBOUNCE = (
+    "max_wait here only limits how long debounce='…' postpones a job, and debounce is not set. To get an alert when "
+    "jobs wait too long, write app.queue(name, max_wait=…). To drop a job that starts too late, write expires=…."
+)
+
+_CONTEXT_HINTS = {"ctx": "Context", "context": "Context", "flow": "Flow"}
 _TASK_ADVICE = {
     "delay send": "{task}.enqueue(…)",
     "delay_on_commit apply_async_on_commit": "{task}.enqueue(…), which joins an atomic() block on the same database",
@@ -86,6 +93,30 @@ def advice_for_option(name: str, known: Container[str]) -> str | None:
     `known` holds the Relet options that the called function accepts.
     """
     return next((advice for names, ours, advice in _OPTION_ADVICE if name in names.split() and ours in known), None)
+
+
+def advice_for_keywords(task: str, signature: Signature, keywords: Iterable[str], options: Container[str]) -> str:
+    """Return advice if a call has a job's option among its arguments, as Celery's `apply_async` would. Otherwise ""."""
+    if any(parameter.kind is Parameter.VAR_KEYWORD for parameter in signature.parameters.values()):
+        return ""
+    for name in keywords:
+        if name in signature.parameters:
+            continue
+        if name in ("args", "kwargs"):
+            return f"Pass the arguments as in a call of the function: {task}.enqueue(*args, **kwargs)."
+        if advice := (f"{name}=…" if name in options else advice_for_option(name, options)):
+            option, _, remark = advice.partition(",")
+            return f"To set an option of the job, write {task}.options({option}).enqueue(…){remark and ','}{remark}."
+    return ""
+
+
+def advice_for_context(signature: Signature) -> str:
+    """Return advice if the first parameter looks like a `Context` without its type hint. Otherwise ""."""
+    first = next(iter(signature.parameters.values()), None)
+    if first is None or first.name not in _CONTEXT_HINTS or first.annotation not in (Parameter.empty, Any):
+        return ""
+    hint = _CONTEXT_HINTS[first.name]
+    return f"If Relet should pass {first.name!r}, give it its type hint: write {first.name}: relet.{hint}."
 
 
 class _Missing:

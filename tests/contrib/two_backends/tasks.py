@@ -44,3 +44,18 @@ def end_with(outcome):
 @policy(deadline="1m")
 def urgent():
     pass
+
+
+@task
+def divide(a, b):
+    return a / b
+
+
+@task
+async def divide_later(a, b):
+    return a / b
+
+
+@task
+def delegate():
+    return divide.enqueue(8, 2).return_value

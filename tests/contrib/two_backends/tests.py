@@ -29,10 +29,39 @@ class InlineTests(TestCase):
     def test_inline_setting_runs_a_job_and_its_retries_during_enqueue(self):
         with self.settings(RELET={"inline_tests": True}):
             result = tasks.fail_without_policy.enqueue()
-        result.refresh()
         assert result.attempts == 3
         tasks.describe.enqueue()
         assert jobs_of_test().assert_enqueued(tasks.describe).state == "ready"
+
+    def test_results_and_signals_are_those_of_the_immediate_backend(self):
+        heard = []
+
+        def hear(signal, task_result, **_):
+            heard.append((signal, task_result.status, task_result.attempts))
+
+        def observe(task, *args):
+            heard.clear()
+            result = task.enqueue(*args)
+            assert result.enqueued_at <= result.started_at <= result.finished_at
+            errors = [error.exception_class for error in result.errors]
+            return result.status, result.attempts, result.args, errors or result.return_value, [*heard]
+
+        for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+            signal.connect(hear)
+            self.addCleanup(signal.disconnect, hear)
+        calls = [(tasks.divide, 6, 3), (tasks.divide, 1, 0), (tasks.divide_later, 6, 3), (tasks.delegate,)]
+        with self.settings(RELET={"inline_tests": True}):
+            ours = [observe(*call) for call in calls]
+        immediate = {"BACKEND": f"{signals.__package__}.backends.immediate.ImmediateBackend"}
+        with self.settings(TASKS={"default": immediate}):
+            assert ours == [observe(*call) for call in calls]
+        assert [seen[3] for seen in ours] == [2, [ZeroDivisionError], 2, 4]
+
+    async def test_async_enqueue_returns_the_stored_result(self):
+        with self.settings(RELET={"inline_tests": True}):
+            result = await tasks.divide.aenqueue(6, 3)
+        assert result.return_value == 2
+        assert result == await tasks.divide.aget_result(result.id)
 
 
 class Options(TestCase):

@@ -15,7 +15,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from relet.app.migration_hints import advice_for_option
+from relet.app.migration_hints import MAX_WAIT_WITHOUT_DEBOUNCE, advice_for_option
 from relet.app.tasks.limit import Limit, TaskLimit, parse_limits
 from relet.errors import DefinitionError, UsageError
 from relet.formats.duration import Duration, to_bytes, to_us
@@ -594,7 +594,7 @@ def _parse_max_wait(given: Duration | None, window_us: int | None) -> int | None
     if given is None:
         return None
     if window_us is None:
-        raise UsageError("max_wait only applies to a debounced job. Set debounce='…' too.")
+        raise UsageError(MAX_WAIT_WITHOUT_DEBOUNCE)
     return _parse_time_limit(given, "max_wait")
 
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from relet.app.aliases import TASK_ALIASES, WithAliases
 from relet.app.handles import Job
-from relet.app.migration_hints import TaskAdvice
+from relet.app.migration_hints import MAX_WAIT_WITHOUT_DEBOUNCE, TaskAdvice, advice_for_context, advice_for_keywords
 from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.hooks import Around
@@ -39,7 +39,7 @@ from relet.app.tasks.options import (
 from relet.app.tasks.run_now import Trial
 from relet.app.tasks.snapshot import snapshot
 from relet.app.tasks.task_reference import import_name
-from relet.codec import Codec
+from relet.codec import Codec, binding_error
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
@@ -292,7 +292,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
                 "key, by which Relet recognizes duplicates. Set unique='…' too."
             )
         if task._call_options.max_wait_us is not None and conflict_action(self._spec, task._call_options) != "debounce":
-            raise UsageError(f"task {self.name!r}: max_wait only applies to a debounced job. Set debounce='…' too.")
+            raise UsageError(f"task {self.name!r}: {MAX_WAIT_WITHOUT_DEBOUNCE}")
         return task
 
     def run_now(self, *args: P.args, **kwargs: P.kwargs) -> Trial[R]:
@@ -337,9 +337,22 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         """The database connection in whose transaction jobs are enqueued, if one was given by `options(tx=…)`."""
         return self._call_options.tx
 
+    def _encode_args(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
+        """Encode a call's arguments. If they do not fit the signature, the PayloadError names the likely mistake."""
+        try:
+            return self._codec.encode_args(args, kwargs)
+        except PayloadError as error:
+            signature = self._codec.signature
+            if binding_error(signature, args, kwargs):
+                name = self.name.rpartition(".")[2]
+                advice = advice_for_keywords(name, signature, kwargs, CallOptions.__annotations__)
+                if advice := advice or ("" if self._takes_context else advice_for_context(signature)):
+                    error.args = (f"{error} {advice}",)
+            raise
+
     def _new_job(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
         """Encode the arguments and build the job for one call, without any I/O. Raises PayloadError and UsageError."""
-        encoded = self._codec.encode_args(args, kwargs)
+        encoded = self._encode_args(args, kwargs)
         return build_job(
             job_id,
             self.name,
