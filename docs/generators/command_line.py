@@ -30,7 +30,8 @@ OBVIOUS_HELP = re.compile(
 """Matches the help texts that the page omits, because the command's usage line already makes them obvious."""
 EXTRA_NOTES = {
     "demo": " The demo starts workers of its own, runs sample jobs on them, and then checks the results of those jobs.",
-    "run": " `relet run TASK ARG …` calls the task directly. `relet run --once` runs the jobs that are ready in the database.",
+    "run": " `relet run TASK ARG …` calls the task directly, and `relet run --job ID` does so with the arguments "
+    "of a dead or cancelled job. `relet run --once` runs the jobs that are ready in the database.",
     "uptime": " The error budget is the downtime that a queue may still have before it misses the uptime target, "
     "which you set with `--objective`.",
     "why": " Routines and schedules are Relet's [periodic tasks](../how-to/periodic.md).",

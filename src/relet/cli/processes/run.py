@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 from argparse import Namespace
-from contextlib import closing
+from collections.abc import Callable
+from contextlib import closing, nullcontext, redirect_stdout
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -15,16 +16,21 @@ from relet.cli.host import CommandHost
 from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
+from relet.cli.target import open_target_store
 from relet.errors import ReletError, UsageError
+from relet.formats.ids import id_text
 from relet.formats.suggest import find_task
 from relet.formats.textsafe import describe, stack_of
+from relet.job.state import State
 from relet.records.formatting import plural
 from relet.records.output import redact_data, safe_text
 from relet.runtime.clock import SECOND
 from relet.settings import Settings
 
 if TYPE_CHECKING:
+    from relet.app import App
     from relet.app.tasks.run_now import Trial
+    from relet.app.tasks.task import AnyTask
 
 PATIENCE_US = 30 * SECOND
 """How long `relet run --once` waits for a store that has stopped answering."""
@@ -33,6 +39,11 @@ PATIENCE_US = 30 * SECOND
 def configure(parser: Parser) -> None:
     parser.set_store_handler(run)
     add_task_arguments(parser, nargs="?")
+    parser.add_argument(
+        "--job",
+        metavar="ID",
+        help="call the task of a dead or cancelled job with its arguments; the effects are real, and the job is unchanged",
+    )
     parser.add_argument(
         "--once", action="store_true", help="instead of one task, run the ready jobs in the store, and exit"
     )
@@ -43,27 +54,64 @@ def configure(parser: Parser) -> None:
 
 
 def run(_host: CommandHost, args: Namespace, out: Output) -> int | None:
-    if args.once == (args.task is not None):
-        raise UsageError("Give a task to run now, or --once to run all ready jobs.")
-    return _run_once(args, out) if args.once else _run_now(args, out)
+    if args.once + (args.task is not None) + (args.job is not None) != 1:
+        raise UsageError(
+            "Give one of these: a task to run now, --job ID to call a dead job's task, or --once to run all ready jobs."
+        )
+    if args.once:
+        return _run_once(args, out)
+    return _run_now(args, out) if args.job is None else _run_job(args, out)
 
 
-def _run_now(args: Namespace, out: Output) -> None:
+def _load_app(args: Namespace, out: Output) -> App:
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
     found.app.settings = found.app.settings.override({"url": args.url})
     out.info(f"App {found.import_path} ({found.rule})")
-    task = find_task(found.app.tasks, args.task)
-    if task._spec.executor == "remote":
-        raise CommandError(
-            Exit.USAGE,
-            f"task {task.name} is run by remote workers",
-            "Nothing was run.",
-            f"Next: relet enqueue {task.name}",
-        )
+    return found.app
+
+
+def _run_now(args: Namespace, out: Output) -> None:
+    app = _load_app(args, out)
+    task = find_task(app.tasks, args.task)
+    _refuse_if_worker_needed(task, f"relet enqueue {task.name}")
     arguments = read_arguments(args.arguments, task._codec.signature, out.stdin)
     positional, named = task._codec.decode_args(task._codec.encode_named(arguments))
+    _call_and_print(task, lambda: app._run_now(task.call(*positional, **named)), out)
+
+
+def _run_job(args: Namespace, out: Output) -> None:
+    from relet.cli.processes.process_log import logging_to
+    from relet.cli.processes.run_job import prepare_call, require_failed_job
+
+    with closing(_load_app(args, out)) as app:
+        with open_target_store(app.settings, out, create=False) as store:
+            row = require_failed_job(store, args.job)
+        job_id = id_text(row.id)
+        if (task := app.tasks.get(row.task)) is None:
+            problem = f"this app does not declare the task {row.task} of job {job_id}"
+            raise CommandError(Exit.NOT_FOUND, problem, "Nothing was run.", "Next: name the job's app with -A")
+        action = "dead retry" if row.state is State.DEAD else "jobs again"
+        _refuse_if_worker_needed(task, f"relet {action} {job_id}")
+        call = prepare_call(app, task, row)
+        out.info(
+            f"Calling {task.name} with the arguments of job {job_id}. Its effects are real. The job stays {row.state}, "
+            "so running the job later repeats them, even if the task is atomic."
+        )
+        with logging_to(app.settings, out):
+            _call_and_print(task, call, out)
+
+
+def _refuse_if_worker_needed(task: AnyTask, instead: str) -> None:
+    if task._spec.flow or task._spec.executor == "remote":
+        reason = "is a flow, whose steps only a worker can record" if task._spec.flow else "is run by remote workers"
+        raise CommandError(Exit.USAGE, f"task {task.name} {reason}", "Nothing was run.", f"Next: {instead}")
+
+
+def _call_and_print(task: AnyTask, call: Callable[[], Trial[Any]], out: Output) -> None:
     try:
-        trial = found.app._run_now(task.call(*positional, **named))
+        # What the task prints must not end up in the JSON.
+        with nullcontext() if out.form == "text" else redirect_stdout(out.stderr):
+            trial = call()
     except ReletError:
         raise
     except Exception as error:  # A task may raise anything.
