@@ -56,6 +56,9 @@ class Proof:
     This must be 0, because the demo's tasks are deterministic.
     """
     lost: int
+    """The number of jobs that are missing from the store, or were cancelled."""
+    unfinished: int
+    """The number of jobs that were still waiting or running when the demo ran out of time."""
     results_compared: int
     results_different: int
     late_writes_refused: int
@@ -68,34 +71,42 @@ class Proof:
 
     @property
     def faults(self) -> list[str]:
-        """A description of each check that failed."""
-        checks = (
+        """A description of each check that failed. Some checks are left out unless all jobs have finished."""
+        checks = [
             (self.lost == 0, f"{self.lost} jobs were lost"),
+            (self.dead_others == 0, f"{self.dead_others} jobs other than the poison job are dead"),
+            (self.effects_contradicting == 0, f"{self.effects_contradicting} repeated effects differ"),
+            (self.results_different == 0, f"{self.results_different} results differ from the direct computation"),
+        ]
+        final_checks = [
             (
                 self.done == self.effects_distinct,
                 f"{self.done} jobs done, but {self.effects_distinct} distinct effects",
             ),
             (self.submitted == self.done + self.dead, "submitted is not done plus dead"),
-            (self.dead_others == 0, f"{self.dead_others} jobs other than the poison job are dead"),
             (self.poison_reason == "poison", f"the poison job ended as {self.poison_reason!r}"),
-            (self.effects_contradicting == 0, f"{self.effects_contradicting} repeated effects differ"),
-            (self.results_different == 0, f"{self.results_different} results differ from the direct computation"),
             (self.results_compared > 0, "no result was compared"),
             (self.late_writes_refused >= 1, "no late write was seen to be refused"),
             (self.seconds_to_rerun is not None, "no job of the killed worker was seen to run again"),
             (self.drained, "a worker did not exit cleanly after SIGTERM"),
-        )
-        return [message for holds, message in checks if not holds]
+        ]
+        return [message for holds, message in (checks if self.unfinished else checks + final_checks) if not holds]
+
+    @property
+    def holds(self) -> bool:
+        """Whether all jobs have finished, and all checks have passed."""
+        return not self.unfinished and not self.faults
 
     def record(self) -> dict[str, Any]:
         """Return the counts and the verdict for JSON output."""
-        return {**asdict(self), "holds": not self.faults, "faults": self.faults}
+        return {**asdict(self), "holds": self.holds, "faults": self.faults}
 
     def lines(self) -> list[str]:
         """Format the counts and the verdict as lines of text."""
         rerun = "never" if self.seconds_to_rerun is None else f"{self.seconds_to_rerun:.2f} s"
+        rest = f"{self.unfinished:,} unfinished" if self.unfinished else f"{self.lost} lost"
         return [
-            f"{self.submitted:,} submitted · {self.done:,} done · {self.dead} dead (the poison) · {self.lost} lost",
+            f"{self.submitted:,} submitted · {self.done:,} done · {self.dead} dead (the poison) · {rest}",
             f"{self.effects:,} effects in the ledger, {self.effects_distinct:,} distinct",
             f"{self.effects_repeated} effects repeated by a kill or a pause, recognized by their idempotency key",
             f"{self.processes_killed} processes killed · {self.processes_paused} paused past the lease",
@@ -103,8 +114,17 @@ class Proof:
             f"{rerun} from `kill -9` to the next run of one of the jobs that the killed worker held",
             f"{self.results_compared:,} results compared with a direct computation, {self.results_different} different",
             *(f"FAILED: {fault}" for fault in self.faults),
-            "The proof does not hold." if self.faults else "The proof holds.",
+            self._verdict(),
         ]
+
+    def _verdict(self) -> str:
+        if self.faults:
+            return "The proof does not hold."
+        if self.unfinished:
+            return (
+                "The proof is incomplete, because the demo ran out of time. Run it again when the machine is less busy."
+            )
+        return "The proof holds."
 
 
 def prove(
@@ -127,7 +147,12 @@ def prove(
         digests_by_key.setdefault(effect.key, []).append(effect.digest)
     jobs_by_key = {str(uuid_of(job.job_id)): job for job in submitted}
     distinct = [key for key in digests_by_key if key in jobs_by_key]
-    results = {f"{job.path}#{n}": _result(rows[job.job_id]) for n, job in enumerate(submitted) if job.path}
+    unfinished = {job_id for job_id, row in rows.items() if row and not row.state.ended}
+    results = {
+        f"{job.path}#{n}": _result(rows[job.job_id])
+        for n, job in enumerate(submitted)
+        if job.path and job.job_id not in unfinished
+    }
     different = direct.compare(results)
     return Proof(
         submitted=len(submitted),
@@ -139,7 +164,8 @@ def prove(
         effects_distinct=len(distinct),
         effects_repeated=sum(len(digests) - 1 for digests in digests_by_key.values()),
         effects_contradicting=sum(len(set(digests)) > 1 for digests in digests_by_key.values()),
-        lost=len(submitted) - states[State.SUCCEEDED] - len(dead),
+        lost=len(submitted) - states[State.SUCCEEDED] - len(dead) - len(unfinished),
+        unfinished=len(unfinished),
         results_compared=len(results),
         results_different=different,
         **fault_stats,

@@ -54,7 +54,7 @@ def run_demo(args: Namespace, out: Output) -> int:
             _keep_running(supervisor, out)
         else:
             out.info("To look around afterwards: relet demo --stay (make demo ARGS=--stay)")
-        return Exit.JOB_FAILED if proof.faults else Exit.OK
+        return Exit.OK if proof.holds else Exit.JOB_FAILED
 
 
 def _absolute(url: str) -> str:
