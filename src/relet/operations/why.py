@@ -6,7 +6,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.errors import NotFound
+from relet.errors import NotFound, StepFailed
 from relet.formats.ids import id_text
 from relet.formats.textsafe import one_line
 from relet.job.outcome import Ended
@@ -48,8 +48,9 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
         return [f"This is an undo job, which runs only if its flow is abandoned. Check the flow: {command}"]
     rows = [row for row in insights.steps(job.job_id, only_open=not job.state.ended) if row.round == flow.round]
     failed = [row for row in rows if row.state is StepState.FAILED and row.label in job.error]
-    if failed and job.dead_reason == DeadReason.REJECTED:
-        job = replace(job, dead_reason=f"step {one_line(failed[-1].label)} failed", error=failed[-1].error, attempt=0)
+    job = replace(job, is_flow=True)
+    if failed and job.dead_reason in (DeadReason.REJECTED, DeadReason.PERMANENT):
+        job = _blame_step(job, failed[-1])
     if job.state.ended and flow.undo_id and flow.undo_state:
         return [*explain(job), *explain_undo(job.id, flow.undo_id, flow.undo_state, rows)]
     is_waiting = job.last_ended == Ended.WAIT and (job.run_at or 0) > job.now
@@ -58,6 +59,14 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
     closed = closed_breakers(insights, rows)
     rows = [_after_breaker_closed(row, job) if awaited_breaker(row) in closed else row for row in rows]
     return explain(replace(job, flow_waits=tuple(explain_waits(job.id, rows))))
+
+
+def _blame_step(job: JobSituation, step: StepRow) -> JobSituation:
+    """Explain a dead flow by its failed step and that step's tries, unless the flow's own code raised the error."""
+    if job.dead_reason == DeadReason.PERMANENT and StepFailed.__name__ not in job.error:
+        return job
+    tries = f" after {step.tries} tries" if step.tries > 1 else ""
+    return replace(job, dead_reason=f"step {one_line(step.label)} failed{tries}", error=step.error, attempt=0)
 
 
 def _after_breaker_closed(row: StepRow, job: JobSituation) -> StepRow:

@@ -3,12 +3,14 @@
 import html
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Reject, Retry
+from relet.errors import StepFailed
 from relet.testing import Harness
 from relet.web import response_cache
 from relet.web.pages import job as job_page
@@ -69,7 +71,39 @@ def test_waiting_flow_has_one_state_and_says_what_it_waits_for_on_every_page(t: 
     for page in pages.values():
         assert "scheduled waits for the event approval" in page
     assert re.search("2 runs .* times out in", pages["/jobs"])
-    assert re.search("Runs 2 · 2 ended in a wait .* Times out in", pages[f"/jobs/{job.id}"])
+    assert re.search("Runs of the flow 2 · paused 2 times to wait .* Times out in", pages[f"/jobs/{job.id}"])
+
+
+@pytest.mark.parametrize("error", [TypeError, OSError])
+def test_failed_flow_counts_its_runs_apart_from_the_tries_of_its_step(t: Harness, read: Read, error: type[Exception]):
+    def book_courier() -> None:
+        raise error("no courier")
+
+    @t.app.task(name="order")
+    def order(flow: Flow) -> None:
+        flow.step(book_courier, retry=Retry(2, backoff=("1m",)))
+
+    job = order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    page = words(read(f"/jobs/{job.id}"))
+    assert "Runs of the flow 2 · paused once to wait Enqueued" in page
+    assert f"step book_courier failed after 2 tries ({error.__name__}: no courier)" in page
+    assert not re.search("failed attempt|not retried", page)
+
+
+def test_flow_that_fails_after_it_caught_a_failed_step_does_not_blame_the_step(t: Harness, read: Read):
+    def courier() -> None:
+        raise OSError("no answer")
+
+    @t.app.task(name="order", retry=Retry(2, give_up_on=(KeyError,)))
+    def order(flow: Flow) -> None:
+        with suppress(StepFailed):
+            flow.step(courier, retry=1)
+        raise KeyError("courier")
+
+    job = order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert "it failed with an error that is not retried (KeyError: 'courier')" in words(read(f"/jobs/{job.id}"))
 
 
 def test_retried_job_is_scheduled_in_lists_and_on_its_timeline(t: Harness, read: Read):

@@ -64,6 +64,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     attempt: int = 0
     """The number of failed attempts."""
     suspicions: int = 0
+    is_flow: bool = False
     is_adapted: bool = False
     """Whether the job runs a task of another library, such as Celery."""
     max_attempts: int | None = None
@@ -191,13 +192,15 @@ def _explain_finished(job: JobSituation) -> str:
             )
         return f"It was cancelled {when}{in_parentheses(job.error)}. See its history: relet jobs show {job.id}"
     reason = _DEAD_REASON_TEXT.get(job.dead_reason, job.dead_reason or "it failed")
-    dead = f"It went to the dead letters {when}: {reason}{_after_attempts(job.attempt)}{in_parentheses(job.error)}."
+    dead = f"It went to the dead letters {when}: {reason}{_after_failures(job)}{in_parentheses(job.error)}."
     resolved = " It is marked as resolved." if job.resolved else ""
     return f"{dead}{resolved} Inspect it, then run it again: relet dead show {job.id}; relet dead retry {job.id}"
 
 
-def _after_attempts(failed: int) -> str:
-    return f", after {failed} failed {'attempt' if failed == 1 else 'attempts'}" if failed else ""
+def _after_failures(job: JobSituation) -> str:
+    if job.is_flow:
+        return f", after {job.attempt} failed runs" if job.attempt > 1 else ""
+    return f", after {job.attempt} failed {'attempt' if job.attempt == 1 else 'attempts'}" if job.attempt else ""
 
 
 # ── running jobs ──
