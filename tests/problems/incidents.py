@@ -22,6 +22,7 @@ from relet.rules.monitoring.health import HealthTally, Rules
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+from relet.rules.webhooks import webhook
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.limits import BreakerReport
@@ -96,6 +97,12 @@ class Shop:
         self.store.open_session(
             SessionInfo(session, name, "host-1", 7, queues, tuple(self.app.tasks), **fields), lease_us
         )
+        return session
+
+    def start_sender(self, name: str = "test/webhooks", lease_us: int = LEASE_US) -> bytes:
+        """Register the worker that Relet starts to deliver webhooks."""
+        session = self.ids.session()
+        self.store.open_session(SessionInfo(session, name, "host-1", 7, (webhook.QUEUE,), (webhook.TASK,)), lease_us)
         return session
 
     def stop_worker(self, session: bytes | None = None) -> None:
@@ -417,7 +424,7 @@ def worker_cannot_relay_the_outbox(shop: Shop) -> Repair:
 @causes(Kind.WEBHOOKS_UNSENT)
 def no_worker_sends_webhooks(shop: Shop) -> Repair:
     shop.add("webhooks:deliver", "webhooks")
-    return lambda: shop.start_worker("test/webhooks", "webhooks")
+    return shop.start_sender
 
 
 @causes(Kind.NEWER_CODE_NEEDED)

@@ -92,7 +92,7 @@ def test_idle_workers_with_expired_leases_are_reported_in_one_warning(shop: Shop
     """Their webhook senders are not counted as workers."""
     shop.start_worker("a", lease_us=SECOND)
     shop.start_worker("b", lease_us=SECOND)
-    shop.start_worker("a/webhooks", "webhooks", lease_us=SECOND)
+    shop.start_sender("a/webhooks", lease_us=SECOND)
     shop.advance(MINUTE)
     (problem,) = shop.problems()
     assert (problem.severity, problem.what) == ("warning", "the leases of 2 workers on host-1 have lapsed")
@@ -198,7 +198,7 @@ def test_job_counts_per_tenant_count_a_waiting_flow_once(shop: Shop):
 
 
 def test_failing_webhook_is_listed_as_one_problem_until_a_delivery_succeeds(shop: Shop):
-    shop.start_worker("test/webhooks", "webhooks")
+    shop.start_sender()
     for name in ("crm", "healthy"):
         shop.app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name=name)
     delivery = shop.ids.job()

@@ -7,6 +7,8 @@ from starlette.testclient import TestClient
 
 from relet import App, Flow
 from relet.clock import SECOND
+from relet.runtime.events import silent
+from relet.work.webhooks.delivery import create_delivery_app
 from tests.app.work import work_off
 from tests.store.helpers import Worker
 from tests.support.waiting import until
@@ -123,7 +125,7 @@ def test_legacy_stats_endpoint_counts_the_completed_and_failed_jobs_of_workers(a
 
 
 def test_internal_worker_that_only_delivers_webhooks_is_left_out_of_the_worker_stats(app: App, open_site: TestClient):
-    with app.worker(queues={"webhooks": 1}, worker="here/webhooks"):
+    with create_delivery_app(app.settings, app.clock, silent) as sender, sender.worker(queues={"webhooks": 1}):
         until(lambda: open_site.get("/api/v1/workers").json()["workers"])
         assert open_site.get("/health").status_code == 503
         assert open_site.get("/worker/stats").json() == {"worker_id": None, "workers": []}

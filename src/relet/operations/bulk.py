@@ -33,7 +33,10 @@ class Changes(Record, frozen=True):
     more: bool = False
     """Whether the request ran out of time before it had handled all items. If so, repeat it to continue."""
     next: str | None = None
-    """If this is set, pass it as `cursor` when you repeat the request, so that the search does not start over."""
+    """If this is set, pass it as `cursor` when you repeat the request.
+
+    The search then does not start over, and still spares what has arrived since the first request.
+    """
 
 
 class Part(NamedTuple, Generic[T]):
@@ -70,9 +73,9 @@ def require_selection(params: Input, query: type[Input]) -> None:
         )
 
 
-def in_parts(items: Sequence[T]) -> Iterator[Part[T]]:
-    """Divide items that need no search, such as a list of ids, into parts."""
-    return (Part(items[first : first + BATCH_SIZE]) for first in range(0, len(items), BATCH_SIZE))
+def in_parts(items: Sequence[T], cursor: str | None = None) -> Iterator[Part[T]]:
+    """Divide items that need no further search, such as a list of ids, into parts."""
+    return (Part(items[first : first + BATCH_SIZE], cursor) for first in range(0, len(items), BATCH_SIZE))
 
 
 def apply_to_each(

@@ -30,10 +30,11 @@ from relet.operations.bulk_steps import (
     step,
     with_visibility,
 )
-from relet.operations.matching import JobQuery, build_matcher
+from relet.operations.matching import JobQuery, build_matcher, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role
+from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.admin import BulkAction, BulkJob, BulkPreview
 from relet.records.formatting import parse_due_time, parse_past_time
 from relet.records.jobs import JobInfo
@@ -291,13 +292,13 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
     as_of = parse_past_time(params.as_of, now, name="as_of")
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}
     if as_of is not None:
-        times["until"] = as_of + 1 if times["until"] is None else min(as_of + 1, times["until"])
+        times["until"] = up_to(as_of, times["until"])
     filters = {name: getattr(params, name) for name in JobQuery.__struct_fields__}
     job_query = replace(JobQuery(**filters), **{name: time_text(at) for name, at in times.items() if at is not None})
     build_matcher(lambda: call.store, job_query, now)
     return BulkRequest(
         params.verb,
-        job_query,
+        replace(job_query, search=search_sparing_deliveries(call, job_query)),
         None if params.ids is None else list(dict.fromkeys(as_uuid(text).bytes for text in params.ids)),
         params.note,
         run_at=parse_due_time(params.due, now, name="due")

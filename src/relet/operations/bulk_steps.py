@@ -39,9 +39,8 @@ from relet.operations.bulk_changes import (
     kind_of,
     restore_deleted,
 )
-from relet.operations.matching import build_matcher, filters_by_argument
+from relet.operations.matching import build_matcher, filters_by_argument, is_undo
 from relet.operations.scan import PAGE_SIZE, SCAN_WINDOW, scan_jobs
-from relet.operations.selection import is_undo
 from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND, Ids, SystemClock
 from relet.store.db.contention import retry_after_disconnect
@@ -140,11 +139,8 @@ def select(
     if not states or (request.verb in _RESOLUTION_KINDS and job_filter.resolved not in (None, kind.resolved)):
         return [], None
     states *= 2 if twice and len(states) > 1 and not states[0].ended else 1
-    until = now + 1 if job_filter.created_before is None else min(now + 1, job_filter.created_before)
-    job_filter = replace(
-        job_filter, created_before=until, resolved=kind.resolved if job_filter.resolved is None else job_filter.resolved
-    )
-    matcher = matcher._replace(store_filter=job_filter)
+    job_filter = replace(job_filter, resolved=kind.resolved if job_filter.resolved is None else job_filter.resolved)
+    matcher = matcher._replace(store_filter=job_filter).as_of(now)
     rows, before, _ = next(scan_jobs(store, matcher, states[cursor.state], cursor.before, PAGE_SIZE, SCAN_WINDOW))
     # Without the encryption key, a filter cannot read encrypted arguments.
     # Skip the jobs that have such arguments, as the preview of the bulk action did.
@@ -153,7 +149,7 @@ def select(
     # Do not cancel undo jobs, because a cancelled flow needs its undo job to reverse its steps.
     # A user can still cancel them by filtering on their task name.
     if request.verb == "cancel" and not request.query.task:
-        rows = [row for row in rows if not is_undo(store, row)]
+        rows = [row for row in rows if not is_undo(store.insights, row)]
     if before is not None:
         return rows, SelectionCursor(cursor.state, before)
     return rows, SelectionCursor(cursor.state + 1) if cursor.state + 1 < len(states) else None

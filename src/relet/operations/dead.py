@@ -22,7 +22,7 @@ from relet.operations.arguments import (
     retry_with,
 )
 from relet.operations.bulk import Changes, Part
-from relet.operations.matching import JobQuery, SearchText, matching_search, required_text
+from relet.operations.matching import JobQuery, SearchText, matching_search, required_text, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, TaskFilter, act, query
 from relet.operations.retries import (
     Retried,
@@ -30,8 +30,9 @@ from relet.operations.retries import (
     report_retries,
     report_retry,
 )
-from relet.operations.scan import PAGE_SIZE, count_dead, scan_dead
-from relet.operations.selection import Cursor, parts_of, read_cursor
+from relet.operations.scan import PAGE_SIZE, Page, count_dead, scan_dead
+from relet.operations.selection import Cursor, Position, parts_of, start_of_search
+from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.dead import DeadJob, DeadStats
 from relet.records.formatting import parse_past_time
 from relet.records.jobs import Change
@@ -333,7 +334,11 @@ def _change_many(
     run one after another have to be requeued in their original order.
     """
     bulk.require_selection(params, DeadQuery)
+    start = start_of_search(call.store, params.cursor, [State.DEAD])
+    selection = JobQuery(task=params.task, queue=params.queue, search=params.search)
+    params = replace(params, search=search_sparing_deliveries(call, selection))
     dead_filter = filter_of(call.store, params)
+    dead_filter = replace(dead_filter, failed_before=up_to(start.began_at, dead_filter.failed_before))
     dead_filter = replace(dead_filter, resolved=True) if resolved else dead_filter
     if params.dry_run and params.ids is None and call.on_item is None:
         return Changes(matched=_count(call, params, dead_filter), done=0, refused=[], more=False)
@@ -341,32 +346,34 @@ def _change_many(
     def preview(job_id: bytes) -> Change:
         return bulk.refused(id_text(job_id), "", "dead")
 
-    parts = _selected_ids(call, params, dead_filter)
+    parts = _selected_ids(call, params, dead_filter, start)
     if oldest_first:
-        parts = bulk.in_parts(sorted(job_id for part in parts for job_id in part.items))
+        job_ids = sorted(job_id for part in parts for job_id in part.items)
+        parts = bulk.in_parts(job_ids, str(start) if params.ids is None else None)
     return bulk.apply_in_batches(call, parts, change, preview, dry_run=params.dry_run)
 
 
-def _selected_ids(call: Invocation, params: ManyDead, dead_filter: DeadFilter) -> Iterator[Part[bytes]]:
+def _selected_ids(
+    call: Invocation, params: ManyDead, dead_filter: DeadFilter, start: Position
+) -> Iterator[Part[bytes]]:
     """Return the given ids, or else the ids of all dead letters that match the filter."""
     if params.ids is not None:
         # All ids are parsed first, so that an invalid id fails the call before anything is changed.
         return bulk.in_parts(list(dict.fromkeys(as_uuid(text).bytes for text in params.ids)))
-    before = None if params.cursor is None else read_cursor(params.cursor, [State.DEAD])[1]
-    parts = _matching(call, params, replace(dead_filter, before=before, limit=PAGE_SIZE))
-    return (Part([row.job_id for row in part.items], part.cursor) for part in parts)
+    pages = _matching(call, params, replace(dead_filter, before=start.before, limit=PAGE_SIZE))
+    return (Part([row.job_id for row in part.items], part.cursor) for part in parts_of(call, pages, start))
 
 
-def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[Part[DeadRow]]:
+def _matching(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[Page[DeadRow]]:
     mentions = required_text(JobQuery(search=params.search, customer=params.customer))
-    pages = scan_dead(call.store, replace(dead_filter, mentions=mentions))
-    for rows, cursor in parts_of(call, pages, State.DEAD, dead_filter.before):
-        found = matching_search(call.store, params.search, [row.job_id for row in rows], params.customer)
-        yield Part([row for row in rows if row.job_id in found], cursor)
+    for page in scan_dead(call.store, replace(dead_filter, mentions=mentions)):
+        call.report_progress(searched=page.searched)
+        found = matching_search(call.store, params.search, [row.job_id for row in page.rows], params.customer)
+        yield page._replace(rows=[row for row in page.rows if row.job_id in found], searched=0)
 
 
 def _matching_rows(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> Iterator[DeadRow]:
-    return (row for part in _matching(call, params, dead_filter) for row in part.items)
+    return (row for page in _matching(call, params, dead_filter) for row in page.rows)
 
 
 def _count(call: Invocation, params: DeadQuery, dead_filter: DeadFilter) -> int:

@@ -12,6 +12,7 @@ from relet.records.health import ScaleHint
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring import run_conditions
 from relet.rules.schedules.schedule import Schedule, ScheduleKind
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.port.metrics import RunStatsTotal
 from relet.store.port.rows import QueueRow
@@ -79,9 +80,9 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         """
         insights = store.insights
         now = store.now()
-        workers = [WorkerInfo.of(row) for row in insights.sessions()]
+        workers = [WorkerInfo.of(row) for row in insights.sessions() if not row.sends_only]
         live = [worker for worker in workers if worker.state == "live"]
-        runs = insights.run_stats_totals(now - RUN_TIME_WINDOW_US)
+        runs = [run for run in insights.run_stats_totals(now - RUN_TIME_WINDOW_US) if run.task != webhook.TASK]
         due_queues = insights.due_queues()
         if routines and not live:
             stored = {_timing(row.definition) for row in insights.schedules(ScheduleKind.ROUTINE)}

@@ -34,6 +34,7 @@ from relet.rules.limits.customer import CUSTOMER, TENANT, argument, field_value
 from relet.rules.monitoring.cause import cause_key
 from relet.rules.monitoring.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.rules.webhooks import webhook
+from relet.store.port.insights import Insights
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow
 from relet.store.port.store import Store
 
@@ -152,6 +153,16 @@ class Matcher(NamedTuple):
         """Return whether a row returned by the store also passes the filters that are applied in Python."""
         return all(test(row) for test in self.predicates)
 
+    def as_of(self, at: int) -> Matcher:
+        """Leave out the jobs that were enqueued after a time, which for a bulk change is when it began."""
+        wanted = self.store_filter
+        return self._replace(store_filter=replace(wanted, created_before=up_to(at, wanted.created_before)))
+
+
+def up_to(at: int, before: int | None = None) -> int:
+    """Return the exclusive upper bound that admits the times up to `at`, or `before` if that is earlier."""
+    return at + 1 if before is None else min(at + 1, before)
+
 
 def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None = None) -> Matcher:
     """Validate a job query and build its `Matcher`. Raises UsageError if the query is invalid.
@@ -168,8 +179,8 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
         )
     wanted = JobFilter(
         state=State.DEAD if dead else query.state,
-        task=query.task or _required_value(query, "task"),
-        queue=query.queue or _required_value(query, "queue"),
+        task=query.task or required_value(query, "task"),
+        queue=query.queue or required_value(query, "queue"),
         worker=query.worker,
         created_after=parse_past_time(query.since, now, name="since"),
         created_before=parse_past_time(query.until, now, name="until"),
@@ -198,7 +209,7 @@ def matching_search(
     return {job_id for job_id, row in store.insights.jobs_by_id(job_ids).items() if matcher.matches(row)}
 
 
-def _required_value(query: JobQuery, field: str) -> str | None:
+def required_value(query: JobQuery, field: str) -> str | None:
     """Return the value that the query's search requires of a field, if it leaves no choice."""
     terms = (clause[0] for clause in parse_search(query.search or "") if len(clause) == 1)
     return next((term.value for term in terms if term.field == field and not term.excluded), None)
@@ -212,7 +223,7 @@ def required_text(query: JobQuery) -> str | None:
     ways. A string value gets its closing quote appended, so that "shop-7" does not also find "shop-70".
     """
     conditions = (*(query.args or ()), *(query.tags or ()))
-    searched = (_required_value(query, field) for field in (TENANT, CUSTOMER, "unique"))
+    searched = (required_value(query, field) for field in (TENANT, CUSTOMER, "unique"))
     values = (
         query.tenant,
         query.customer,
@@ -276,6 +287,7 @@ def _state_predicates(query: JobQuery) -> Iterator[RowPredicate]:
 
 def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator[RowPredicate]:
     if query.internal is not None:
+        is_internal = internal_jobs(lambda: store().insights)
         yield lambda row: is_internal(row) == query.internal
     if (error := query.error) is not None:
         yield lambda row: error_contains(row.error or "", error)
@@ -374,9 +386,25 @@ def _check_term(term: Term) -> None:
         raise UsageError(f"{term.value!r} is not a job id. Give the whole id, or its first or last digits.")
 
 
-def is_internal(row: JobRow) -> bool:
-    """Return whether Relet has created this job for itself, to deliver a webhook or to undo a flow if it fails."""
-    return row.task == webhook.TASK or (row.state is State.WAITING and row.task.endswith(UNDO_SUFFIX))
+def internal_jobs(insights: Callable[[], Insights]) -> RowPredicate:
+    """Return a test for the jobs that Relet creates for itself, to deliver a webhook or to undo a flow if it fails."""
+    # A team's own task may be called `payments.undo` too. One job of each task is enough to tell.
+    undoes_flows: dict[str, bool] = {}
+
+    def is_internal(row: JobRow) -> bool:
+        if row.state is not State.WAITING or not row.task.endswith(UNDO_SUFFIX):
+            return row.task == webhook.TASK
+        if row.task not in undoes_flows:
+            undoes_flows[row.task] = is_undo(insights(), row)
+        return undoes_flows[row.task]
+
+    return is_internal
+
+
+def is_undo(insights: Insights, row: JobRow | None) -> bool:
+    """Return whether this job's purpose is to undo the finished steps of a failed or cancelled flow."""
+    flow = insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
+    return flow is not None and flow.undoes is not None
 
 
 def _has_field_value(field: str, value: str, row: JobRow) -> bool:

@@ -9,13 +9,16 @@ from relet.formats.field_errors import checking_field
 from relet.formats.names import queue_name
 from relet.job.state import State
 from relet.operations import bulk
+from relet.operations.matching import up_to
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.operations.scan import windows
-from relet.records.formatting import parse_future_time
+from relet.operations.webhook_queue import is_shared_with_deliveries, without_deliveries
+from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.rules.limits.limits import QueueRule, max_wait_of, tenant_of, weight_of
+from relet.rules.webhooks import webhook
 from relet.store.port.page import Window
 from relet.store.port.store import Store
 
@@ -141,6 +144,10 @@ class PurgeQueue(OneQueue):
     """The queue to purge, which cancels all its jobs that are not running."""
 
     dry_run: bool = False
+    as_of: str | None = None
+    """Spare the jobs that were enqueued after this time. The default is the start of the purge."""
+    spare_deliveries: bool = False
+    """Spare Relet's own deliveries in the queue `webhooks` even if none of your jobs use that queue."""
 
 
 class Purged(Record, frozen=True):
@@ -152,28 +159,36 @@ class Purged(Record, frozen=True):
 
 @act("queues.purge", "/queues/{name}/purge")
 def purge(call: Invocation, params: PurgeQueue) -> Purged:
-    """Cancel all jobs of a queue that are not running. With `dry_run`, only count them."""
+    """Cancel all jobs of a queue that are not running. With `dry_run`, only count them.
+
+    Jobs that are enqueued during the purge are spared.
+    """
     name = queue_name(params.name)
+    now = call.store.now()
+    created_before = up_to(parse_past_time(params.as_of, now, name="as_of") or now)
+    spares_deliveries = name == webhook.QUEUE and (params.spare_deliveries or is_shared_with_deliveries(call, name))
     if params.dry_run:
         row = call.store.insights.queue(name, CAP)
+        row = without_deliveries(call.store, row) if spares_deliveries else row
         return Purged(name, row.ready + row.scheduled + row.waiting)
+    spared_task = webhook.TASK if spares_deliveries else ""
     purged = 0
     with bulk.counting(call) as count:
         # A job can move to a state that was already purged, so repeat until a pass finds nothing.
         while True:
             before_pass = purged
-            for more in _purge_once(call, name):
+            for more in _purge_once(call, name, created_before, spared_task):
                 purged += more
                 count(more)
             if purged == before_pass:
                 return Purged(name, purged)
 
 
-def _purge_once(call: Invocation, name: str) -> Iterator[int]:
+def _purge_once(call: Invocation, name: str, created_before: int, spared_task: str) -> Iterator[int]:
     """Purge the queue's jobs in each state, and yield the number that each transaction has cancelled."""
     ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
     for window in chain(windows(call.store, State.WAITING), windows(call.store, State.SCHEDULED), [ready]):
-        while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window):
+        while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window, created_before, spared_task):
             yield more
             call.report_progress(changed=more)
 

@@ -29,6 +29,7 @@ from relet.operations.selection import (
     OneJob,
     SelectedJob,
     StateRule,
+    in_order_of_age,
     is_undo,
     oldest_first,
     require_job,
@@ -185,7 +186,7 @@ def retry_many(call: Invocation, params: RetryJobs) -> Retries:
 
     changes = bulk.apply_in_batches(
         call,
-        bulk.in_parts(oldest_first(select_jobs(call, params, RETRY))),
+        in_order_of_age(select_jobs(call, params, RETRY)),
         retry_batch,
         RETRY.preview,
         dry_run=params.dry_run,

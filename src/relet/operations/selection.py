@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Annotated, Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from relet.errors import NotFound, UsageError
 from relet.formats.ids import as_uuid, id_text
 from relet.formats.moment import from_at_or_none
 from relet.job.state import State
-from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk
 from relet.operations.bulk import Changes, Part
-from relet.operations.matching import JobQuery, Matcher, build_matcher
+from relet.operations.matching import JobQuery, build_matcher, is_undo
 from relet.operations.operation import Id, Ids, Input, Invocation
 from relet.operations.scan import Page, scan_jobs
+from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.jobs import Change
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 T = TypeVar("T")
 
-Cursor = Annotated[str, msgspec.Meta(pattern=f"^({'|'.join(State)}):([0-9a-f]{{32}})?$")]
-"""A position in the search of a bulk change: a state, and the job id below which the search of that state continues."""
+Cursor = Annotated[str, msgspec.Meta(pattern=f"^({'|'.join(State)}):([0-9a-f]{{32}})?(:[0-9]{{1,18}})?$")]
+"""A `Position` as text."""
 Step = Callable[[bytes], State | None]
 """A function that changes one job and returns the state that the job had before, or None if it does not exist."""
 BatchStep = Callable[[list[bytes]], Mapping[bytes, State | None]]
@@ -47,6 +49,19 @@ class ManyJobs(JobQuery, kw_only=True):
     dry_run: bool = False
     cursor: Cursor | None = None
     """The `next` of a response that ran out of time, to continue its search."""
+
+
+class Position(NamedTuple):
+    """How far the search of a bulk change has come."""
+
+    state: State
+    before: bytes | None
+    """The job id below which the search of that state continues."""
+    began_at: int
+    """When the change began. It spares the jobs and dead letters that have arrived since."""
+
+    def __str__(self) -> str:
+        return f"{self.state}:{(self.before or b'').hex()}:{self.began_at}"
 
 
 class SelectedJob(NamedTuple):
@@ -121,10 +136,11 @@ def change_many(
     selected = select_jobs(call, params, rule)
     if spare_undo and params.ids is None and not params.task:
         selected = (
-            Part([job for job in part.items if not is_undo(call.store, job.row)], part.cursor) for part in selected
+            Part([job for job in part.items if not is_undo(call.store.insights, job.row)], part.cursor)
+            for part in selected
         )
     if in_order:
-        selected = bulk.in_parts(oldest_first(selected))
+        selected = in_order_of_age(selected)
 
     def change_batch(batch: list[SelectedJob]) -> Iterator[Change]:
         job_ids = [job.id for job in batch]
@@ -132,12 +148,6 @@ def change_many(
         return (rule.result(job_id, states.get(job_id)) for job_id in job_ids)
 
     return bulk.apply_in_batches(call, selected, change_batch, rule.preview, dry_run=params.dry_run)
-
-
-def is_undo(store: Store, row: JobRow | None) -> bool:
-    """Return whether this job's purpose is to undo the finished steps of a failed or cancelled flow."""
-    flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
-    return flow is not None and flow.undoes is not None
 
 
 def change_each(call: Invocation, params: ManyJobs, rule: StateRule, change: Step) -> Changes:
@@ -154,7 +164,7 @@ def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator
     """Return the selected jobs. Raises UsageError if the input has no ids, filters or `all`."""
     bulk.require_selection(params, JobQuery)
     if params.ids is None:
-        return _matching_jobs(call, build_matcher(lambda: call.store, params), rule.states, params.cursor)
+        return _matching_jobs(call, params, rule.states)
     # All ids are parsed first, so that an invalid id fails the call before anything is changed.
     job_ids = dict.fromkeys([as_uuid(text).bytes for text in params.ids])
     rows = call.store.insights.jobs_by_id(list(job_ids))
@@ -171,37 +181,43 @@ def oldest_first(parts: Iterable[Part[SelectedJob]]) -> list[SelectedJob]:
     return [SelectedJob(job_id, rows[job_id]) for job_id in sorted(rows)]
 
 
-def _matching_jobs(
-    call: Invocation, matcher: Matcher, states: Sequence[State], cursor: str | None
-) -> Iterator[Part[SelectedJob]]:
+def in_order_of_age(parts: Iterable[Part[SelectedJob]]) -> Iterator[Part[SelectedJob]]:
+    """Divide the jobs anew, oldest first. Each part gets the cursor that repeats the whole search."""
+    parts = iter(parts)
+    first = next(parts, Part[SelectedJob]([]))
+    return bulk.in_parts(oldest_first(chain([first], parts)), first.cursor)
+
+
+def _matching_jobs(call: Invocation, params: ManyJobs, states: Sequence[State]) -> Iterator[Part[SelectedJob]]:
     """Yield the matching jobs, state by state. A job that changes state during the scan may be yielded twice."""
-    states = [state for state in states if matcher.store_filter.state in (None, state)]
-    before = None
-    if cursor is not None:
-        first, before = read_cursor(cursor, states)
-        states = states[states.index(first) :]
-    for state in states:
-        for part in parts_of(call, scan_jobs(call.store, matcher, state, before), state, before):
-            yield Part([SelectedJob(row.id, row) for row in part.items], part.cursor)
-        before = None
+    start = start_of_search(call.store, params.cursor, states)
+    query = replace(params, search=search_sparing_deliveries(call, params))
+    matcher = build_matcher(lambda: call.store, query, start.began_at).as_of(start.began_at)
+    for state in states[states.index(start.state) :]:
+        if matcher.store_filter.state in (None, state):
+            position = start if state is start.state else Position(state, None, start.began_at)
+            for part in parts_of(call, scan_jobs(call.store, matcher, state, position.before), position):
+                yield Part([SelectedJob(row.id, row) for row in part.items], part.cursor)
 
 
-def parts_of(call: Invocation, pages: Iterable[Page[T]], state: State, before: bytes | None) -> Iterator[Part[T]]:
-    """Give each page of a scan that began at `before` the cursor that finds it again, and report the progress."""
+def parts_of(call: Invocation, pages: Iterable[Page[T]], position: Position) -> Iterator[Part[T]]:
+    """Give each page of a scan that began at `position` the cursor that finds it again, and report the progress."""
     for page in pages:
         call.report_progress(searched=page.searched)
-        yield Part(page.rows, f"{state}:{(before or b'').hex()}")
-        before = page.before
+        yield Part(page.rows, str(position))
+        position = position._replace(before=page.before)
 
 
-def read_cursor(cursor: str, states: Sequence[State]) -> tuple[State, bytes | None]:
-    """Return the state and the id of a `Cursor`. Raises UsageError if the action does not search that state."""
-    state, _, before = cursor.partition(":")
+def start_of_search(store: Store, cursor: str | None, states: Sequence[State]) -> Position:
+    """Return where a search of these states starts or continues. Raises UsageError if the cursor has another state."""
+    if cursor is None:
+        return Position(states[0], None, store.now())
+    state, before, *began_at = cursor.split(":")  # The cursors of earlier releases have no time.
     if state not in states:
         raise UsageError(
             "This cursor belongs to another request, so nothing was done. Repeat that request with it, or omit it."
         )
-    return State(state), bytes.fromhex(before) or None
+    return Position(State(state), bytes.fromhex(before) or None, int(began_at[0]) if began_at else store.now())
 
 
 def require_job(store: Store, text: str) -> JobRow:

@@ -12,6 +12,7 @@ from relet.job.requirements import is_internal
 from relet.records.output import RedactedText
 from relet.records.record import Record, decode_string_list
 from relet.rules.monitoring import run_conditions
+from relet.rules.webhooks.webhook import is_sender
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import LeaseRow, SessionRow
 from relet.store.port.values import Reclaimed
@@ -107,6 +108,11 @@ class WorkerInfo(Record, frozen=True):
             turned_at=from_at_or_none(row.turned_at or None),
             lease_seconds=row.lease_us / SECOND,
         )
+
+    @property
+    def sends_only(self) -> bool:
+        """Whether this is a worker that Relet has started only to send webhooks."""
+        return is_sender(self.tasks)
 
     def serves(self, queue: str) -> bool:
         """Return whether the worker currently claims jobs from this queue."""

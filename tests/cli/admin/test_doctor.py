@@ -26,6 +26,7 @@ from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.rules.webhooks.webhook import secret_of, webhook_of
 from relet.settings import Settings
+from relet.store.port.values import SessionInfo
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
 
@@ -292,7 +293,8 @@ def test_doctor_reports_disabled_webhooks_and_webhooks_that_no_worker_delivers(s
     assert told() == [disabled]
     shop.add(queue="webhooks", task="webhooks:deliver")
     assert told() == [("bad", "no worker sends webhooks (1 message waits)"), disabled]
-    shop.open_session("other/webhooks", queues=("webhooks",))
+    sender = SessionInfo(shop.ids.session(), "other/webhooks", "host-1", 7, ("webhooks",), ("webhooks:deliver",))
+    shop.store.open_session(sender, HOUR)
     assert told() == [disabled]
     shop.store.delete_webhook("gone")
     assert told() == [("ok", "1 webhook: the latest messages were delivered")]

@@ -54,6 +54,7 @@ def test_worker_summary_omits_the_due_time_of_a_flow_that_waits_indefinitely(sho
 @pytest.mark.parametrize("queues", [{}, {"mail": 3, "*": 1}])
 def test_burst_summary_lists_the_paused_queues_that_still_have_ready_jobs(shop: SampleStore, queues: dict[str, int]):
     """Webhook deliveries are not counted among the remaining jobs."""
+    shop.add(queue=webhook.QUEUE, task=webhook.TASK)
     for queue in ("mail", "reports", webhook.QUEUE):
         shop.add(queue=queue)
     for queue in ("reports", "empty"):
@@ -62,7 +63,7 @@ def test_burst_summary_lists_the_paused_queues_that_still_have_ready_jobs(shop: 
         app.settings = app.settings.override({"queues": queues})
         app.task(name="other")(lambda: None)
         assert summary(app)[1:] == [
-            "jobs left: 2 ready",
+            "jobs left: 3 ready",
             "paused queues with ready jobs: reports",
             "see why a ready job did not run: relet why JOB",
         ]

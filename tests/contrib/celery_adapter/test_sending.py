@@ -156,6 +156,19 @@ def test_revoke_and_purge_need_no_worker(shop):
     assert shop.celery.control.inspect().ping() is None
 
 
+def test_purge_of_a_queue_named_webhooks_spares_relets_messages(shop):
+    shop.celery.conf.task_queues = [Queue("celery"), Queue("webhooks")]
+    app = shop.celery.relet_adapter.bridge.app
+    app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="pager")
+    app.webhooks["pager"].test()
+
+    assert shop.celery.control.purge() == 0
+    with shop.celery.connection() as connection:
+        assert connection.default_channel.queue_purge("webhooks") == 0
+    shop.tasks.add.apply_async((1, 2), queue="webhooks")
+    assert shop.celery.control.purge() == 1
+
+
 def test_unsupported_calls_say_what_to_do(shop):
     shop.celery.conf.task_queues = [Broadcast("everyone")]
 

@@ -20,9 +20,11 @@ from tests.store.helpers import Worker, decide, put_new
 RULES = Rules()
 
 
-def record_runs(store: Store, succeeded: int = 0, failed: int = 0, queue: str = "mail", **others: int) -> None:
+def record_runs(
+    store: Store, succeeded: int = 0, failed: int = 0, queue: str = "mail", task: str = "t", **others: int
+) -> None:
     row = dict.fromkeys(COLUMNS, 0) | {"succeeded": succeeded, "failed": failed} | others
-    store.add_run_stats(PendingStats({(queue, "t"): [row[column] for column in COLUMNS]}, {}))
+    store.add_run_stats(PendingStats({(queue, task): [row[column] for column in COLUMNS]}, {}))
 
 
 def health(store: Store, queue: str = "mail") -> tuple[bool, str]:
@@ -55,9 +57,18 @@ def test_rejected_or_postponed_jobs_do_not_affect_queue_health(store: Store) -> 
 
 
 def test_failing_webhook_receivers_do_not_affect_health(store: Store) -> None:
-    record_runs(store, 0, 50, queue=webhook.QUEUE)
+    record_runs(store, 0, 50, queue=webhook.QUEUE, task=webhook.TASK)
     assert store.evaluate_health(RULES) == []
     assert store.insights.health_report(RULES).verdict.healthy
+
+
+def test_own_failures_in_the_queue_webhooks_are_not_hidden_by_successful_deliveries(store: Store) -> None:
+    record_runs(store, 1_000, 0, queue=webhook.QUEUE, task=webhook.TASK)
+    for queue in ("hooks", webhook.QUEUE):
+        record_runs(store, 1, 30, queue=queue)
+    store.evaluate_health(RULES)
+    assert health(store, webhook.QUEUE) == health(store, "hooks")
+    assert not health(store, "hooks")[0]
 
 
 def test_old_errors_no_longer_make_a_queue_unhealthy(store: Store, bed: Bed) -> None:

@@ -113,7 +113,7 @@ class Queue(Handle):
         return run_operation(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:
-        """Cancel all jobs that wait in the queue, and return their number."""
+        """Cancel all jobs that wait in the queue now, and return their number."""
         return run_operation(self._app, queues.purge, by, name=self.name).purged
 
     def status(self) -> QueueInfo:

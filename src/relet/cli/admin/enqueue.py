@@ -226,7 +226,8 @@ def _warn_if_no_worker(host: CommandHost, job: Job[Any], out: Output) -> None:
     from relet.records.workers import WorkerInfo
 
     info = job.info()
-    if not any(WorkerInfo.of(session).serves(info.queue) for session in host.store.insights.sessions()):
+    workers = [WorkerInfo.of(session) for session in host.store.insights.sessions() if not session.sends_only]
+    if not any(worker.serves(info.queue) for worker in workers):
         start = WorkerAdvice(host.store.insights, host.app.tasks if host.app else None).worker_for(
             info.queue, info.task
         )

@@ -14,6 +14,7 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, closest_match
 from relet.cli.table import Column
 from relet.errors import NotFound
+from relet.formats.moment import time_text
 from relet.formats.names import queue_name
 from relet.operations import queues
 from relet.operations.breakers import open_breakers
@@ -26,6 +27,7 @@ from relet.records.queues import CAP, QueueInfo
 from relet.records.workers import WorkerInfo
 from relet.rules.limits.breaker import queue_breaker
 from relet.rules.limits.limits import weight_of
+from relet.rules.webhooks import webhook
 from relet.store.port.store import Store
 
 
@@ -156,6 +158,8 @@ def _apply_to_queues(
     out.info(f"{past_tense} {plural(len(names), 'queue')}")
     for queue in names:
         _warn_if_unknown(out, queue, known, undo and f"{undo} {quote(queue)}")
+    if undo and webhook.QUEUE in names and any(row.active for row in host.store.insights.webhooks()):
+        out.info(f"this also applies to the messages of `relet webhooks`, which are sent from queue {webhook.QUEUE}")
 
 
 def _warn_if_unknown(out: Output, queue: str, known: set[str], undo: str | None) -> None:
@@ -249,12 +253,13 @@ def _share_columns(now: int) -> list[Column]:
 def run_purge(host: CommandHost, args: Namespace, out: Output) -> None:
     names: list[str] = args.queues
     _require_known_queues(host, names)
+    began = time_text(host.store.now())
     count = sum(host.perform(queues.purge, name=name, dry_run=True).purged for name in names)
     description = f"{plural(count, 'job')} of {', '.join(names)}"
     if (count or args.dry_run) and not out.confirm(args, "purge", description, count):
         _print_queues(host, out, names, purged=0, dry_run=True)
         return
-    purged = sum(host.perform(queues.purge, name=name).purged for name in names)
+    purged = sum(host.perform(queues.purge, name=name, as_of=began).purged for name in names)
     _print_queues(host, out, names, purged=purged)
     out.info(f"purged {plural(purged, 'job')}")
 

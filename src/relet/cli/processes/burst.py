@@ -12,10 +12,10 @@ from relet.cli.output import Output
 from relet.formats.duration import format_us
 from relet.formats.moment import from_at_or_none
 from relet.job.steps import FOREVER_US
+from relet.operations.webhook_queue import without_deliveries
 from relet.records.formatting import clock, plural
 from relet.records.workers import BurstSummary
 from relet.rules.monitoring.run_stats import RunResult
-from relet.rules.webhooks.webhook import QUEUE as WEBHOOK_QUEUE
 from relet.runtime.clock import MS, SECOND
 
 if TYPE_CHECKING:
@@ -48,9 +48,9 @@ def _summarize(app: App, burst: Burst, workers: Sequence[Worker], took_us: int) 
     wanted = app.settings.queues
     with closing(app.open_store()) as store:
         queues = [
-            queue
+            without_deliveries(store, queue)
             for queue in store.insights.queues()
-            if queue.name != WEBHOOK_QUEUE and (not wanted or "*" in wanted or queue.name in wanted)
+            if not wanted or "*" in wanted or queue.name in wanted
         ]
         # Ignore due times in the far future, which are placeholders for flows that wait without a timeout.
         never = store.now() + FOREVER_US // 2

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any, cast
 
+from relet.app import App
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.endings import celery_id
 from relet.contrib.celery.history import has_backend, revoked_key
@@ -14,9 +15,11 @@ from relet.contrib.celery.messages import Route, node_name, unpack
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import ReletError, UsageError
 from relet.formats.envelope import require_decrypted
-from relet.formats.moment import from_at
+from relet.formats.moment import from_at, time_text
 from relet.introspection.celery import control, kombu_errors, states
 from relet.job.state import State
+from relet.operations import queues
+from relet.operations.python import run_operation
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.run_conditions import serves
 from relet.runtime.clock import SECOND
@@ -47,6 +50,13 @@ _INSTEAD = {
 }
 
 
+def purge_queues(app: App, names: Iterable[str]) -> int:
+    """Cancel the jobs that wait in these queues now, apart from Relet's deliveries, and return their number."""
+    with app._shared_store.use("read") as store:
+        began = time_text(store.now())
+    return sum(run_operation(app, queues.purge, name=name, as_of=began, spare_deliveries=True).purged for name in names)
+
+
 class Control(control.Control):
     """The application's `control`."""
 
@@ -54,7 +64,7 @@ class Control(control.Control):
 
     def purge(self, connection: object = None) -> int:  # noqa: ARG002  Celery's signature
         """Cancel the waiting jobs in the application's queues, and return their number."""
-        return sum(self.app.relet_adapter.bridge.app.queues[name].purge() for name in self.app.amqp.queues)
+        return purge_queues(self.app.relet_adapter.bridge.app, self.app.amqp.queues)
 
     discard_all = purge
 

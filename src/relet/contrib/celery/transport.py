@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.broker_features import warn_of_expiration
+from relet.contrib.celery.control import purge_queues
 from relet.contrib.celery.group_writer import current_writer, write_alone
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Route, Sending
@@ -17,7 +18,6 @@ from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, UsageError
 from relet.introspection.celery import exceptions, is_declaration_discarded, kombu_json, virtual
 from relet.job.job import NewJob
-from relet.rules.monitoring.run_conditions import serves
 
 T = TypeVar("T")
 
@@ -86,11 +86,11 @@ class Channel(virtual.Channel):
         ):  # Sends, commands and starting workers must not wait for a count.
             return virtual.base.queue_declare_ok_t(queue, 0, 0)
         workers = _read_rows(self.bridge.app.workers.list)
-        consumers = sum(worker.state == "live" and serves(worker.queues, queue) for worker in workers)
+        consumers = sum(worker.serves(queue) and not worker.sends_only for worker in workers)
         return virtual.base.queue_declare_ok_t(queue, self.client.llen(queue), consumers)
 
     def queue_purge(self, queue: str, **_options: object) -> int:
-        return self.bridge.app.queues[queue].purge()
+        return purge_queues(self.bridge.app, [queue])
 
 
 class Transport(virtual.Transport):

@@ -19,7 +19,7 @@ from relet.job.job import options_of
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.state import State
 from relet.operations.doctor.findings import Findings, note, ok, warning
-from relet.operations.matching import is_internal
+from relet.operations.matching import internal_jobs
 from relet.records.formatting import plural
 from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.insights import Insights
@@ -48,6 +48,7 @@ def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
     ignored: defaultdict[tuple[str, str], list[JobRow]] = defaultdict(list)
     errors = Counter[tuple[str, bool]]()
     unknown_tasks = Counter[str]()
+    is_internal = internal_jobs(lambda: insights)
     for state in _PENDING_STATES:
         for job in islice(_iterate_jobs(insights, JobFilter(state=state, limit=PAGE_SIZE)), MAX_JOBS_CHECKED):
             task = tasks.get(job.task)

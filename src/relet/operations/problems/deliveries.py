@@ -7,8 +7,8 @@ from shlex import quote
 from relet.job.stored_texts import AUTOMATIC
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
-from relet.records.formatting import plural, to_epoch_us
-from relet.rules.webhooks.webhook import QUEUE
+from relet.records.formatting import plural
+from relet.rules.webhooks.webhook import QUEUE, TASK
 from relet.runtime.clock import MINUTE
 
 UNCHECKED_CHANNEL_US = 5 * MINUTE
@@ -30,13 +30,12 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
                 Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks", quiet=quiet
             )
     # Workers start their webhook sender on demand, so a missing sender is a problem only if messages are waiting.
-    queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
-    has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
-    if queue and queue.oldest_ready_at and not has_sender:
-        what = f"no worker sends webhooks ({plural(queue.ready, 'message waits', 'messages wait')})"
+    deliveries = snapshot.webhook_queue.deliveries
+    if deliveries and not any(worker.live and worker.sends_only for worker in snapshot.workers):
+        what = f"no worker sends webhooks ({plural(deliveries.jobs, 'message waits', 'messages wait')})"
         advice = "pip install 'relet[web]' where a worker runs; webhook_slots must not be 0"
-        since_at = to_epoch_us(queue.oldest_ready_at)
-        quiet = snapshot.is_recent(max(since_at, snapshot.last_run_at(QUEUE)))
+        since_at = deliveries.oldest_at
+        quiet = snapshot.is_recent(max(since_at, snapshot.last_run_at(QUEUE, TASK)))
         yield Problem(
             Kind.WEBHOOKS_UNSENT, "", "critical", what, advice, since_at, "/webhooks", (Kind.NO_WORKER,), quiet=quiet
         )

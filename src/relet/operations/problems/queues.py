@@ -39,6 +39,7 @@ The queues with the longest waits are chosen. In each, only the first `HEAD_JOBS
 
 def stalled_queues(snapshot: Snapshot) -> Problems:
     """Report paused queues, and queues whose ready jobs have no suitable worker, do not start or are late."""
+    snapshot = snapshot.without_deliveries()
     served: list[tuple[int, str, QueueInfo]] = []
     for queue in snapshot.queues:
         ready_at = queue.oldest_ready_at and to_epoch_us(queue.oldest_ready_at)
@@ -56,7 +57,7 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
             yield from past_max_wait(snapshot, queue, ready_at, [cause.key])
     for position, (ready_at, name, queue) in enumerate(sorted(served)):
         head = snapshot.store.insights.queue_head(name, HEAD_JOBS) if position < MAX_QUEUES_CHECKED else []
-        yield from _served(snapshot, queue, ready_at, head)
+        yield from _served(snapshot, queue, ready_at, [job for job in head if job.task != snapshot.hidden_task])
 
 
 def _served(snapshot: Snapshot, queue: QueueInfo, ready_at: int, head: Sequence[ReadyJob]) -> Problems:
@@ -152,7 +153,8 @@ def _is_automatic(actor: str | None) -> bool:
 def _unserved(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> Problem:
     name = queue.name
     what = f"no worker is running for queue {name} ({snapshot.jobs_wait(queue.ready)})"
-    causes = (Kind.NO_WORKER, Kind.WEBHOOKS_UNSENT) if name == webhook.QUEUE else (Kind.NO_WORKER,)
+    holds_deliveries = name == webhook.QUEUE and not snapshot.hidden_task
+    causes = (Kind.NO_WORKER, Kind.WEBHOOKS_UNSENT) if holds_deliveries else (Kind.NO_WORKER,)
     advice = snapshot.advice.remedy(name)
     since_at = max(ready_at, snapshot.last_run_at(name))
     # A worker that is being replaced takes no new jobs, but may still be finishing a long one.

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
+from relet.formats.moment import from_at
 from relet.job.state import State
 from relet.operations.problems.failure_groups import FailureGroups
 from relet.records.formatting import plural
@@ -21,12 +23,14 @@ from relet.rules.monitoring.losses import CRITICAL_JOBS, Loss, Outcomes, lasting
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.schedules.schedule import Mode
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import MINUTE
 from relet.runtime.forksafe import cached_property
 from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.problems import ProblemFacts, RunningJob
 from relet.store.port.rows import BreakerRow, JobFilter, JobRow, SessionRow
 from relet.store.port.store import Store
+from relet.store.port.webhooks import WebhookQueue
 
 LOST_WORKER_US = 15 * MINUTE
 """How long a worker's death stays on the list of problems."""
@@ -71,11 +75,43 @@ class Snapshot(msgspec.Struct, dict=True):
     """
     databases: Sequence[ApplicationDatabase] = ()
     """The application's databases that have an outbox, if this process has loaded the app."""
+    hidden_task: str = ""
+    """The task whose jobs the checks ignore. See `without_deliveries`."""
 
     @cached_property
     def runs(self) -> list[RunningJob]:
         """The running jobs, the earliest claimed first. They are read only if a check needs them."""
-        return self.store.insights.running_jobs(MAX_RUNS)
+        runs = self.store.insights.running_jobs(MAX_RUNS)
+        return [run for run in runs if run.task != self.hidden_task]
+
+    @cached_property
+    def webhook_queue(self) -> WebhookQueue:
+        """The ready jobs in the queue of Relet's deliveries, which a team may use too."""
+        has_ready = any(queue.name == webhook.QUEUE and queue.ready for queue in self.queues)
+        return self.store.insights.webhook_queue(self.cap) if has_ready else WebhookQueue()
+
+    def without_deliveries(self) -> Snapshot:
+        """Return the state in which a team's own queue `webhooks` is judged, without Relet's deliveries and senders.
+
+        If the team has no such queue, nothing is left out, so that a stall of the deliveries is still found.
+        """
+        own = self.webhook_queue.others
+        activity = [row for row in self.facts.activity if row.task != webhook.TASK]
+        if own is None and not any(row.queue == webhook.QUEUE for row in activity):
+            return self
+
+        def own_part(queue: QueueInfo) -> QueueInfo:
+            if queue.name != webhook.QUEUE or self.webhook_queue.deliveries is None:
+                return queue
+            return replace(queue, ready=own.jobs if own else 0, oldest_ready_at=own and from_at(own.oldest_at))
+
+        return replace(
+            self,
+            queues=[own_part(queue) for queue in self.queues],
+            workers=[worker for worker in self.workers if not worker.sends_only],
+            facts=self.facts._replace(activity=activity),
+            hidden_task=webhook.TASK,
+        )
 
     @cached_property
     def failures(self) -> FailureGroups:

@@ -18,7 +18,6 @@ from relet.rules.monitoring.health import STALE_TURNS
 from relet.rules.monitoring.losses import CRITICAL_JOBS
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.uptime import CLEAN_EXITS
-from relet.rules.webhooks import webhook
 from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 from relet.runtime.clock import SECOND
 
@@ -80,7 +79,7 @@ def lost_workers(snapshot: Snapshot) -> Problems:
 
     The workers of one host are reported as one problem, because a worker that keeps crashing has a new name each time.
     """
-    lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,)]
+    lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and not worker.sends_only]
     died = [worker for worker in snapshot.ended_workers if worker.end_cause not in CLEAN_EXITS]
     yield from (_lapsed(workers, snapshot) for workers in _by_host(lapsed))
     yield from map(_died, _by_host(died))

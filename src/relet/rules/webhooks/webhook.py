@@ -30,7 +30,8 @@ TASK = "webhooks:deliver"
 LIMIT = "webhooks:receiver"
 """The names of the queue, the task and the concurrency limit of the jobs that deliver webhook messages.
 
-Each message has its own job. The limit applies to each receiver separately.
+Each message has its own job. The limit applies to each receiver separately. A team may have a queue of that name too, so
+the queue alone identifies neither a delivery nor its worker.
 """
 
 TEST = "webhook.test"
@@ -159,6 +160,11 @@ def name_for(url: str, known: Mapping[str, str]) -> str:
 def webhook_name(text: str) -> str:
     """Validate and return a webhook name. Raises UsageError."""
     return checked_name("webhook name", text, NAME_BYTES, "name")
+
+
+def is_sender(tasks: Sequence[str]) -> bool:
+    """Return whether a worker with these tasks is the one that Relet starts to deliver webhooks."""
+    return tuple(tasks) == (TASK,)
 
 
 def breaker_of(receiver: str) -> str:

@@ -5,7 +5,7 @@ Changing a job's priority or due time is in `reorder.py`. Pausing and resuming i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from relet.formats.textsafe import storable
 from relet.job.state import State
@@ -27,7 +27,7 @@ from relet.store.jobs.reorder import (
     read_state,
 )
 from relet.store.port.isolation import Selection
-from relet.store.port.page import FIRST_ID, LAST_ID, Window
+from relet.store.port.page import ANY_TIME, FIRST_ID, LAST_ID, Window
 
 
 class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
@@ -72,12 +72,21 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         return self._write_one("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
 
     @retry_transient
-    def purge_queue(self, queue: str, by: str, limit: int, window: Window | None = None) -> int:
+    def purge_queue(
+        self,
+        queue: str,
+        by: str,
+        limit: int,
+        window: Window | None = None,
+        created_before: int = ANY_TIME,
+        spared_task: str = "",
+    ) -> int:
         reason = storable(f"queue {queue} purged by {by}")
+        selection = {"queue": queue, "created_before": created_before, "task": spared_task}
         with self._db.write() as tx:
             purged: list[Moved] = []
             for part in [window] if window else [Window(state, None, None, limit) for state in PENDING_STATES]:
-                purged += _purge_in_window(tx, part, queue, reason, limit - len(purged))
+                purged += _purge_in_window(tx, part, selection, reason, limit - len(purged))
             run_script(tx, consequences(purged))
             run_script(tx, record_uncounted((moved.job_id, RunResult.CANCELLED) for moved in purged))
             return len(purged)
@@ -150,11 +159,13 @@ def _clear_finished(tx: Tx, job_ids: Sequence[bytes]) -> dict[bytes, State | Non
     return ended
 
 
-def _purge_in_window(tx: Tx, window: Window, queue: str, reason: str, limit: int) -> list[Moved]:
+def _purge_in_window(
+    tx: Tx, window: Window, selection: Mapping[str, str | int], reason: str, limit: int
+) -> list[Moved]:
     state = window.state
     assert state is not None, "a purge reads one state at a time"
     bounds = {"least": window.least or FIRST_ID, "before": window.before or LAST_ID}
-    locked = tx.all(f"purge_lock_{state}", queue=queue, limit=limit, **bounds)
+    locked = tx.all(f"purge_lock_{state}", limit=limit, **selection, **bounds)
     if locked:
         rows = [{"job_id": job_id, "reason": reason} for job_id, _ in locked]
         for name in ("purge_finished", *CANCEL_STATEMENTS[state]):

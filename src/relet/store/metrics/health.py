@@ -24,7 +24,6 @@ from relet.rules.monitoring.health import (
 )
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.monitoring.uptime import NO_WORKER
-from relet.rules.webhooks import webhook
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.queues import all_queues
@@ -162,19 +161,11 @@ def _record_check_gap(tx: Tx, check: OutageCheck) -> None:
 def _queue_states(
     rules: Rules, before: Mapping[str, HealthRow], recent: Mapping[str, HealthTally], pauses: Mapping[str, HealthPause]
 ) -> Iterator[tuple[str, HealthState]]:
-    """Yield the new health of each queue that has recent failures, is paused, or was unhealthy before.
-
-    Failures in the queue that sends webhooks are ignored, because the receiving servers cause them.
-    """
+    """Yield the new health of each queue that has recent failures, is paused, or was unhealthy before."""
     previous = {name.removeprefix(QUEUE): row.standing for name, row in before.items() if name.startswith(QUEUE)}
     for name in sorted({*(name for name, tally in recent.items() if tally.errors), *pauses, *previous}):
-        failures_count = name != webhook.QUEUE
-        state, tally = (
-            (previous.get(name, HEALTHY), recent.get(name, HealthTally()))
-            if failures_count
-            else (HEALTHY, HealthTally())
-        )
-        yield name, evaluate_health(rules, state, tally, pauses.get(name))
+        tally = recent.get(name, HealthTally())
+        yield name, evaluate_health(rules, previous.get(name, HEALTHY), tally, pauses.get(name))
 
 
 def _drop_gone_workers(tx: Tx, before: Mapping[str, HealthRow], evaluated: Mapping[str, HealthState]) -> set[str]:

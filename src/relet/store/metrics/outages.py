@@ -28,6 +28,7 @@ from relet.rules.monitoring.uptime import (
     detect_outage,
     outage_change,
 )
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.runtime.forksafe import cached_property
 from relet.store.db.contention import StoreMethods
@@ -216,6 +217,9 @@ class OutageInputs:
         tasks = defaultdict[str, set[str]](set)
         for queue, task in self._tx.all("queues_tasks"):
             tasks[queue].add(task)
+        # Relet's sender cannot run the jobs that a team has in the same queue.
+        if len(tasks[webhook.QUEUE]) > 1:
+            tasks[webhook.QUEUE].discard(webhook.TASK)
         return tasks
 
     @cached_property

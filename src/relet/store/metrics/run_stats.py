@@ -27,6 +27,7 @@ from relet.rules.monitoring.run_stats import (
     classify_run,
     counter_index,
 )
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, FAR_FUTURE, HOUR, MINUTE
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx, now_in
@@ -244,9 +245,12 @@ def read_totals(tx: Tx, since_at: int | None, queue: str = "") -> list[RunStatsT
 
 
 def read_health_tallies(tx: Tx, now: int, window_us: int) -> dict[str, HealthTally]:
-    """Return each queue's successes and failures within the window, which are the input of the health rules."""
+    """Return each queue's successes and failures within the window, which are the input of the health rules.
+
+    Webhook deliveries do not count, because the receiving servers cause their failures.
+    """
     step_us, since_at = _buckets_since(now - window_us, now)
-    rows = tx.all("stats_health_tallies", step_us=step_us, since_at=since_at)
+    rows = tx.all("stats_health_tallies", step_us=step_us, since_at=since_at, task=webhook.TASK)
     return {queue: HealthTally(succeeded, faults) for queue, succeeded, faults in rows}
 
 

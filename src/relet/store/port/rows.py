@@ -60,7 +60,7 @@ class SessionRow(NamedTuple):
     @property
     def sends_only(self) -> bool:
         """Whether this worker only sends webhooks and runs no other jobs."""
-        return json.loads(self.queues) == [webhook.QUEUE]
+        return webhook.is_sender(json.loads(self.tasks))
 
 
 class JobRow(NamedTuple):

@@ -40,7 +40,7 @@ from relet.store.port.metrics import MetricsPort
 from relet.store.port.notifier import Notifier
 from relet.store.port.order import OrderPort
 from relet.store.port.outbox import OutboxPort
-from relet.store.port.page import Window
+from relet.store.port.page import ANY_TIME, Window
 from relet.store.port.run_locks import RunLocksPort, RunMark
 from relet.store.port.schedules import SchedulePort
 from relet.store.port.values import (
@@ -513,11 +513,19 @@ class Store(
         """
         ...
 
-    def purge_queue(self, queue: str, by: str, limit: int, window: Window | None = None) -> int:
+    def purge_queue(
+        self,
+        queue: str,
+        by: str,
+        limit: int,
+        window: Window | None = None,
+        created_before: int = ANY_TIME,
+        spared_task: str = "",
+    ) -> int:
         """Cancel up to `limit` jobs of a queue that are not running. Returns their number.
 
         A `window` restricts this to its state. For waiting and scheduled jobs, which have no index by queue, its range
-        of ids applies too.
+        of ids applies too. The jobs of `spared_task`, and those enqueued at or after `created_before`, are left alone.
         """
         ...
 

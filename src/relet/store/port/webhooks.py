@@ -91,6 +91,20 @@ class WebhookHealth(NamedTuple):
     """How long all delivery attempts to this webhook have been failing, in microseconds."""
 
 
+class ReadyJobs(NamedTuple):
+    """A number of ready jobs, and when the oldest of them became ready."""
+
+    jobs: int
+    oldest_at: int
+
+
+class WebhookQueue(NamedTuple):
+    """The ready jobs in the queue `webhooks`: Relet's deliveries and the team's own jobs. None means no such job."""
+
+    deliveries: ReadyJobs | None = None
+    others: ReadyJobs | None = None
+
+
 class WebhookBacklog(NamedTuple):
     """Flags that show whether there is webhook work to do."""
 
@@ -99,7 +113,7 @@ class WebhookBacklog(NamedTuple):
     listening: bool
     """True if at least one webhook is active."""
     sending: bool
-    """True if deliveries are ready to be sent."""
+    """True if deliveries may be ready to be sent."""
 
 
 class WebhookPort(Protocol):
@@ -198,6 +212,10 @@ class WebhookInsights(Protocol):
 
     def webhooks(self) -> list[WebhookRow]:
         """Return all webhooks, sorted by name."""
+        ...
+
+    def webhook_queue(self, cap: int) -> WebhookQueue:
+        """Divide the first `cap` ready jobs of the queue `webhooks` into deliveries and other jobs."""
         ...
 
     def webhook(self, webhook: str) -> WebhookRow | None:

@@ -41,8 +41,10 @@ from relet.store.port.webhooks import (
     DeliveryAttemptRow,
     DeliveryResult,
     DeliveryRow,
+    ReadyJobs,
     WebhookBacklog,
     WebhookHealth,
+    WebhookQueue,
     WebhookRow,
 )
 
@@ -257,6 +259,11 @@ class WebhookReading(StoreMethods):
 
     def webhooks(self) -> list[WebhookRow]:
         return [_webhook_row(row) for row in self._read_rows("webhook_rows", webhook="")]
+
+    def webhook_queue(self, cap: int) -> WebhookQueue:
+        rows = self._read_rows("ready_deliveries", queue=QUEUE, task=TASK, cap=cap)
+        found = {bool(is_delivery): ReadyJobs(jobs, oldest_at) for is_delivery, jobs, oldest_at in rows}
+        return WebhookQueue(deliveries=found.get(True), others=found.get(False))
 
     def webhook(self, webhook: str) -> WebhookRow | None:
         rows = self._read_rows("webhook_rows", webhook=webhook) if webhook else []

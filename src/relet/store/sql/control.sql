@@ -67,21 +67,27 @@ order by c.job_id limit :limit
 for update of c skip locked;
 
 -- name: purge_lock_waiting
--- Lock and return the waiting jobs of a queue that is being purged (primary key). Undo jobs of flows are spared, and
--- jobs that another transaction is moving are skipped.
+-- Lock and return the waiting jobs of a queue that is being purged (primary key). Undo jobs of flows, the jobs of `:task`
+-- and new jobs are spared. Jobs that another transaction is moving are skipped.
 select w.job_id, w.flags from relet.waiting w
-where w.job_id < :before and w.job_id >= :least and w.queue = :queue and w.flags & 1024 = 0 order by w.job_id limit :limit
+where w.job_id < :before and w.job_id >= :least and w.queue = :queue and w.flags & 1024 = 0
+  and (select j.task <> :task and (:created_before < 0 or j.created_at < :created_before) from relet.job j where j.id = w.job_id)
+order by w.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_scheduled
 -- Do the same as `purge_lock_waiting` for scheduled jobs (primary key).
 select s.job_id, s.flags from relet.scheduled s
-where s.job_id < :before and s.job_id >= :least and s.queue = :queue and s.flags & 1024 = 0 order by s.job_id limit :limit
+where s.job_id < :before and s.job_id >= :least and s.queue = :queue and s.flags & 1024 = 0
+  and (select j.task <> :task and (:created_before < 0 or j.created_at < :created_before) from relet.job j where j.id = s.job_id)
+order by s.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_ready
 -- Do the same as `purge_lock_waiting` for ready jobs, from the front of the queue (primary key). No range of ids is needed.
-select r.job_id, r.flags from relet.ready r where r.queue = :queue and r.flags & 1024 = 0 order by r.rank, r.seq limit :limit
+select r.job_id, r.flags from relet.ready r where r.queue = :queue and r.flags & 1024 = 0
+  and (select j.task <> :task and (:created_before < 0 or j.created_at < :created_before) from relet.job j where j.id = r.job_id)
+order by r.rank, r.seq limit :limit
 for update skip locked;
 
 -- name: purge_finished

@@ -109,14 +109,14 @@ group by 1, 2, 3 order by 1, 2, 3;
 
 -- name: stats_health_tallies
 -- Count per queue the runs since `:since_at` that succeeded, and the failed runs that count against health. Counts that
--- are still in `ran` are included.
+-- are still in `ran` are included, and those of `:task` are not.
 select counted.queue, cast(sum(counted.succeeded) as bigint), cast(sum(counted.faults) as bigint) from (
     select f.queue, f.succeeded, f.failed + f.dead - f.excused as faults from relet.figure f
-    where f.step_us = :step_us and f.at >= :since_at
+    where f.step_us = :step_us and f.at >= :since_at and f.task <> :task
     union all
     select r.queue, case when r.came = 'succeeded' then r.n else 0 end,
            case when r.came in ('failed', 'dead') then r.n else 0 end - r.excused * r.n
-    from relet.ran r) counted
+    from relet.ran r where r.task <> :task) counted
 group by counted.queue;
 
 -- name: stats_prune

@@ -53,8 +53,9 @@ select
     exists (select 1 from relet.bulk_action a where a.ended_at is null),
     -- BUDGETS
     exists (select 1 from relet.budget_use u where u.untold is not null),
-    -- WEBHOOKS
-    exists (select 1 from relet.outbox) or exists (select 1 from relet.ready r where r.queue = :webhook_queue),
+    -- WEBHOOKS, as in `outbox_news`
+    exists (select 1 from relet.outbox)
+    or (exists (select 1 from relet.ready r where r.queue = :webhook_queue) and exists (select 1 from relet.delivery)),
     -- ALERTS. If `next_at` is more than ten minutes ahead, the clock was set back.
     exists (select 1 from relet.alert_channel where relet.alert_check_at() - relet.now_us() not between 1 and 600000000),
     -- INBOX

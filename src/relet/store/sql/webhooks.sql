@@ -71,10 +71,18 @@ select '', :event, j.id, coalesce(
 from relet.job j where j.id = :job_id;
 
 -- name: outbox_news
--- Return whether the outbox has events, whether any webhook is active, and whether a delivery job is ready.
+-- Return whether the outbox has events, whether any webhook is active, and whether a delivery job may be ready. To tell
+-- that for certain would mean reading the team's own backlog in the same queue.
 select exists (select 1 from relet.outbox) as news,
        exists (select 1 from relet.webhook w where w.active = 1) as listening,
-       exists (select 1 from relet.ready r where r.queue = :queue) as sending;
+       exists (select 1 from relet.ready r where r.queue = :queue) and exists (select 1 from relet.delivery) as sending;
+
+-- name: ready_deliveries
+-- Count the first ready jobs of a queue, and find the oldest, for the jobs of `:task` and for the others (primary key).
+select h.is_delivery, count(*), min(h.ready_at) from (
+    select r.task = :task as is_delivery, r.ready_at from relet.ready r
+    where r.queue = :queue order by r.rank, r.seq limit :cap) h
+group by h.is_delivery;
 
 -- name: outbox_take
 -- Remove and return the oldest events of the outbox, skipping rows that another transaction is taking.

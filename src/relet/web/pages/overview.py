@@ -13,7 +13,6 @@ from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
 from relet.rules.costs.costs import is_money, money_text
 from relet.rules.monitoring.run_stats import RunCounters
-from relet.rules.webhooks.webhook import QUEUE as WEBHOOK_QUEUE
 from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.web.filters import count as capped
@@ -115,7 +114,7 @@ def summary_sentence(workload: Workload) -> str:
 
 def _live_workers(workload: Workload) -> list[WorkerInfo]:
     """Return the live workers, except for Relet's internal workers that only send webhooks."""
-    return [worker for worker in workload.workers if worker.state == "live" and worker.queues != (WEBHOOK_QUEUE,)]
+    return [worker for worker in workload.workers if worker.state == "live" and not worker.sends_only]
 
 
 def kpis(store: Store, workload: Workload, minutes: Sequence[RunCounters], spent: Kpi | None = None) -> list[Kpi]:

@@ -8,7 +8,6 @@ from itertools import groupby
 from relet.errors import NotFound
 from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import LeaseInfo, WorkerInfo
-from relet.rules.webhooks import webhook
 from relet.web.pages.leases import lease_statuses, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import problems_panel
@@ -24,11 +23,9 @@ def load_workers(request: PageRequest) -> list[WorkerInfo]:
 
 def _load_hosts(request: PageRequest) -> PageData:
     all_workers = request.cached(load_workers)
-    job_processes = {(worker.host, worker.pid) for worker in all_workers if worker.queues != (webhook.QUEUE,)}
+    job_processes = {(worker.host, worker.pid) for worker in all_workers if not worker.sends_only}
     listed = [
-        worker
-        for worker in all_workers
-        if worker.queues != (webhook.QUEUE,) or (worker.host, worker.pid) not in job_processes
+        worker for worker in all_workers if not worker.sends_only or (worker.host, worker.pid) not in job_processes
     ]
     ended = [worker for worker in listed if worker.state == "ended"]
     by_host = sorted(
@@ -37,7 +34,7 @@ def _load_hosts(request: PageRequest) -> PageData:
     return {
         "ended": sorted(ended, key=lambda worker: worker.ended_at or worker.started_at, reverse=True),
         "restarts": Counter((worker.host, worker.name) for worker in ended),
-        "sending": {(worker.host, worker.pid) for worker in all_workers if worker.queues == (webhook.QUEUE,)},
+        "sending": {(worker.host, worker.pid) for worker in all_workers if worker.sends_only},
         "hosts": [
             (host, list(host_workers)) for host, host_workers in groupby(by_host, key=lambda worker: worker.host)
         ],

@@ -11,10 +11,8 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.job.stored_texts import DECLARED_BY_WEB
 from relet.maintain.declarations import KEEP_NOTHING, KeptNames, declare
-from relet.records.record import decode_string_list
 from relet.records.workers import NO_PID
 from relet.rules.limits.limits import ROUTINES
-from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult
@@ -41,10 +39,7 @@ def _has_python_workers(store: Store) -> bool:
 
     Relet's internal workers that deliver webhooks do not count, because the server runs one itself.
     """
-    return any(
-        row.pid != NO_PID and set(decode_string_list(row.queues)) != {QUEUE}
-        for row in store.insights.sessions(RESTART_US)
-    )
+    return any(row.pid != NO_PID and not row.sends_only for row in store.insights.sessions(RESTART_US))
 
 
 def _declared_by_others(store: Store) -> KeptNames:

@@ -191,7 +191,6 @@ def session_info(
     registry: Registry,
 ) -> SessionInfo:
     """Return the description of this worker process that is saved in the store when the worker registers."""
-    only_sends_webhooks = tuple(settings.queues) == (webhook.QUEUE,)
     retention = Retention(settings.keep_finished_us, settings.keep_dead_us, settings.keep_audit_us, config.is_burst)
     return SessionInfo(
         session_id,
@@ -212,5 +211,5 @@ def session_info(
         fingerprints=fingerprints_of(registry),
         timeouts=timeouts_of(registry),
         outlasts_lease=bool(settings.outage_grace_us) or any(task._spec.is_adapted for task in registry.values()),
-        retention=None if only_sends_webhooks else retention,
+        retention=None if webhook.is_sender(config.tasks) else retention,
     )
