@@ -1,17 +1,19 @@
-"""How a queue's `max_wait` and `counts` are set, and who reads them."""
+"""How the arguments of `app.queue` are set and cleared, and who reads them."""
 
 import re
 from datetime import timedelta
+from inspect import signature
 
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Breaker
 from relet.cli import main
 from relet.errors import UsageError
 from relet.maintain.declarations import declare
 from relet.operations.demand import DemandSnapshot
 from relet.rules.limits.limits import QueueRule
+from relet.store.port.values import BreakerReport
 from relet.testing import relet_test
 from relet.web.site import make_site
 from tests.problems.incidents import Shop
@@ -36,6 +38,71 @@ def test_max_wait_follows_the_code_and_does_not_limit_claims(shop: Shop):
     assert shown(shop) == ("1m30s", "2 at once")
     deploy(shop)
     assert shown(shop) == (None, None)
+
+
+ARGUMENTS = {
+    "concurrency": 3,
+    "rate": "5/s",
+    "per_worker": 2,
+    "counts": "calls",
+    "max_wait": "1m",
+    "shares": {"gold": 3},
+    "breaker": Breaker(failures=2),
+}
+
+
+def stored_arguments(shop: Shop) -> set[str]:
+    mail = shop.app.queues["mail"]
+    queue = mail.status()
+    found = {
+        "concurrency": queue.concurrency,
+        "rate": queue.rate,
+        "per_worker": queue.per_worker,
+        "counts": shop.bed.rows("select name from relet.queue where counts_calls = 1"),
+        "max_wait": queue.max_wait,
+        "shares": mail.shares(),
+        "breaker": shop.app.breakers.list(),
+    }
+    return {name for name, value in found.items() if value}
+
+
+def test_deleting_any_argument_clears_it_whatever_else_is_declared(shop: Shop):
+    assert {"self", "name", *ARGUMENTS} == set(signature(App.queue).parameters)
+    for name in ARGUMENTS:
+        for kept in (ARGUMENTS.keys() - {name}, {name}, set[str]()):
+            deploy(shop, **ARGUMENTS)
+            assert stored_arguments(shop) == set(ARGUMENTS)
+            deploy(shop, **{one: ARGUMENTS[one] for one in kept})
+            assert stored_arguments(shop) == kept
+
+
+def test_app_that_does_not_name_a_queue_leaves_its_declaration(shop: Shop):
+    deploy(shop, **ARGUMENTS)
+    shop.app.queue("other")
+    declare(shop.store, shop.app, shop.app.settings)
+    assert stored_arguments(shop) == set(ARGUMENTS)
+
+
+def test_values_of_an_operator_outlast_the_arguments(shop: Shop):
+    deploy(shop, **ARGUMENTS)
+    shop.app.queues["mail"].limit(concurrency=1, rate=None, per_worker=None, max_wait="5m")
+    shop.store.set_weight("mail", "gold", 2, "ann")
+    shop.store.open_breaker("queue:mail", "ann", "the provider is down")
+    deploy(shop)
+    assert stored_arguments(shop) == {"concurrency", "max_wait", "shares", "breaker"}
+    assert shop.store.insights.breaker("queue:mail").status.opened_at is not None
+
+
+def test_deleting_a_breaker_that_has_tripped_lets_the_queue_run(shop: Shop):
+    def trip() -> list[str]:
+        shop.store.report_outcomes([BreakerReport("queue:mail", (-2,))])
+        return [row.name for row in shop.store.insights.breakers() if row.status.opened_at is not None]
+
+    deploy(shop, breaker=ARGUMENTS["breaker"])
+    assert trip() == ["queue:mail"]
+    deploy(shop)
+    assert shop.bed.rows("select name from relet.breaker where opened_at is not null") == []
+    assert trip() == ["queue:mail"], "a worker that still has the breaker in its code stays protected"
 
 
 def test_operator_overrides_the_max_wait_and_leaves_the_limits_to_the_code(shop: Shop):

@@ -31,7 +31,7 @@ class Fleet:
         self.network.stormy = False
 
     def start_worker(self, **settings: str) -> Node:
-        config = worker_config(Settings.load({"slots": 1, **settings}, env={}), {}, {}, ())
+        config = worker_config(Settings.load({"slots": 1, **settings}, env={}), {}, {}, {})
         return Node(self.world, self.network, self.checker, "node", replace(config, tasks=(TASK,)))
 
     def start_job(self, start_delay_us: int = 0, **settings: str) -> Node:

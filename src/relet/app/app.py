@@ -41,6 +41,7 @@ from relet.rules.costs.budget import BudgetOptions, budget_name
 from relet.rules.costs.budget import rule_of as rule_of_budget
 from relet.rules.limits.breaker import Breaker, call_breaker, queue_breaker
 from relet.rules.limits.limits import max_wait_of, rule_of, tenant_of, weight_of
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.monitoring.uptime import OBJECTIVE
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.rules.webhooks.inbound import KnownBy, Style
@@ -188,30 +189,26 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
           `{"gold": 3}` gives the tenant "gold" three times the usual share.
         - `breaker`: a circuit breaker that stops the queue for a while when its jobs keep failing.
 
-        Each worker of this app saves these limits in the database when it starts, and they then apply to all workers. A
-        limit that you set at run time, with `queue.limit` or `relet queues limit`, takes precedence.
+        Each worker of this app saves the whole declaration in the database when it starts, and it then applies to all
+        workers. An argument that you delete is cleared, so declare a queue in only one app, or the same in each. A
+        value that you set at run time, with `queue.limit` or `relet queues limit`, takes precedence.
 
-        If you declare a queue again, the options that you omit keep their values. Raises UsageError for an invalid
-        value.
+        Several calls for one queue are combined, but `concurrency`, `rate` and `per_worker` must be in the same call.
+        Raises UsageError for an invalid value.
         """
         queue = self.queues[name]
-        rule = rule_of(concurrency, rate, per_worker)
-        if max_wait is not None:
-            self._declared_max_waits[queue.name] = max_wait_of(max_wait)
-        if counts == "calls":
-            self._queues_counting_calls.add(queue.name)
-        elif counts == "jobs":
-            self._queues_counting_calls.discard(queue.name)
-        elif counts is not None:
+        if counts not in (None, "jobs", "calls"):
             raise UsageError(f'queue {name!r}: counts={counts!r} is not valid. Give "jobs" or "calls".')
-        if rule.active:
-            self._declared_queue_limits[queue.name] = rule
-        elif shares is None and breaker is None:
-            self._declared_queue_limits.setdefault(queue.name, rule)
-        if shares is not None:
-            self._declared_weights[queue.name] = {
-                tenant_of(tenant): weight_of(weight) for tenant, weight in shares.items()
-            }
+        rule = rule_of(concurrency, rate, per_worker)
+        weights = None if shares is None else {tenant_of(key): weight_of(weight) for key, weight in shares.items()}
+        before = self._declared_queues.get(queue.name, QueueDeclaration())
+        self._declared_queues[queue.name] = QueueDeclaration(
+            rule=rule if rule.active else before.rule,
+            counts_calls=before.counts_calls if counts is None else counts == "calls",
+            max_wait_us=before.max_wait_us if max_wait is None else max_wait_of(max_wait),
+            shares=before.shares if weights is None else weights,
+            breaker=before.breaker if breaker is None else breaker,
+        )
         if breaker is not None:
             self._declared_breakers[queue_breaker(queue.name)] = breaker
         return queue

@@ -6,8 +6,9 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple, Protocol, TypeVar
 
 from relet.rules.costs.budget import BudgetRule as Budget
-from relet.rules.limits.breaker import Breaker, rules_of
-from relet.rules.limits.limits import ROUTINES, QueueOptions, QueueRule
+from relet.rules.limits.breaker import Breaker, queue_breaker, rules_of
+from relet.rules.limits.limits import ROUTINES, QueueRule
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.schedules.schedule import Schedule, with_keyed_limits
 from relet.settings import Settings
 from relet.store.port.store import Store
@@ -33,15 +34,9 @@ class DeclaringApp(Protocol):
     """
 
     @property
-    def _declared_queue_limits(self) -> Mapping[str, QueueRule]: ...
-    @property
-    def _declared_max_waits(self) -> Mapping[str, int]: ...
-    @property
-    def _queues_counting_calls(self) -> Collection[str]: ...
+    def _declared_queues(self) -> Mapping[str, QueueDeclaration]: ...
     @property
     def _declared_limits(self) -> Mapping[str, QueueRule]: ...
-    @property
-    def _declared_weights(self) -> Mapping[str, Mapping[str, int]]: ...
     @property
     def _declared_breakers(self) -> Mapping[str, Breaker]: ...
     @property
@@ -58,9 +53,7 @@ def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames
     """
     max_routines = settings.max_concurrent_routines
     by = settings.worker
-    store.declare_queue_limits(_without({**app._declared_queue_limits, **settings.queue_limits}, kept.queues), by)
-    store.declare_queue_options(_without(_queue_options(app), kept.queues))
-    store.declare_weights(app._declared_weights, by)
+    _declare_queues(store, app._declared_queues, settings, kept.queues)
     store.declare_breakers(rules_of(app._declared_breakers), by)
     store.declare_budgets(app._declared_budgets, by)
     routine_limit = {ROUTINES: QueueRule(max_routines)} if max_routines and app._declared_schedules else {}
@@ -69,12 +62,15 @@ def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames
     return store.declare_schedules(tuple(schedules.values()), by)
 
 
-def _queue_options(app: DeclaringApp) -> dict[str, QueueOptions]:
-    """Return the options of each declared queue, so that an option that was removed from the code is cleared too."""
-    queues = {*app._declared_queue_limits, *app._declared_max_waits, *app._queues_counting_calls}
-    return {
-        queue: QueueOptions(app._declared_max_waits.get(queue), queue in app._queues_counting_calls) for queue in queues
-    }
+def _declare_queues(
+    store: Store, queues: Mapping[str, QueueDeclaration], settings: Settings, kept: Collection[str]
+) -> None:
+    """Store every part of each declaration, so that an argument that was removed from the code is cleared too."""
+    rules = {name: queue.rule for name, queue in queues.items()}
+    store.declare_queue_limits(_without({**rules, **settings.queue_limits}, kept), settings.worker)
+    store.declare_queue_options(_without(queues, kept))
+    store.declare_weights({name: queue.shares for name, queue in queues.items()}, settings.worker)
+    store.remove_breakers([queue_breaker(name) for name, queue in queues.items() if queue.breaker is None])
 
 
 def _without(declared: Mapping[str, T], names: Collection[str]) -> dict[str, T]:

@@ -196,7 +196,8 @@ class ManualWorker:
         return [first, *(answer.claims if answer else ())]
 
     def _counts_calls(self, claim: Claim) -> bool:
-        return claim.queue in self._registry[claim.task].app._queues_counting_calls
+        queue = self._registry[claim.task].app._declared_queues.get(claim.queue)
+        return queue is not None and queue.counts_calls
 
     def run_all(self, claims: Sequence[Claim]) -> Iterator[tuple[Run, Outcome]]:
         """Run the jobs that `fill_chunk` has returned, and yield their outcomes without storing them."""

@@ -36,6 +36,7 @@ from relet.formats.duration import Duration, to_us
 from relet.rules.costs.budget import BudgetRule as Budget
 from relet.rules.limits.breaker import Breaker
 from relet.rules.limits.limits import QueueRule as Rule
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.schedules.schedule import Schedule
 from relet.runtime.clock import SECOND
 from relet.settings import longest_heartbeat
@@ -213,11 +214,8 @@ class _SingleTaskApp:
 
     def __init__(self, app: App, task: Task[..., Any]) -> None:
         self._app = app
-        self._declared_queue_limits: Mapping[str, Rule] = app._declared_queue_limits
-        self._declared_max_waits: Mapping[str, int] = app._declared_max_waits
-        self._queues_counting_calls = app._queues_counting_calls
+        self._declared_queues: Mapping[str, QueueDeclaration] = app._declared_queues
         self._declared_limits: Mapping[str, Rule] = app._declared_limits
-        self._declared_weights: Mapping[str, Mapping[str, int]] = app._declared_weights
         self._declared_budgets: Mapping[str, Budget] = app._declared_budgets
         self._declared_schedules: Mapping[str, Schedule] = {}
         self._declared_breakers: Mapping[str, Breaker] = app._declared_breakers

@@ -199,7 +199,7 @@ class Worker(WorkerContextManager):
         rng = jitter()
         tasks = local_tasks(app.tasks, continuous=self._burst is None)
         config = worker_config(
-            settings, tasks, app._declared_breakers, app._queues_counting_calls, is_burst=self._burst is not None
+            settings, tasks, app._declared_breakers, app._declared_queues, is_burst=self._burst is not None
         )
         self._locks = LivenessLocks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(

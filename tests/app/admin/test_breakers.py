@@ -234,7 +234,7 @@ def test_invalid_breaker_names_and_rules_are_rejected(app: App):
 def test_giving_a_queue_a_breaker_does_not_also_give_it_a_concurrency_or_rate_limit(app: App):
     app.queue("lead", breaker=RULE)
     assert app._declared_breakers == {"queue:lead": RULE}
-    assert app._declared_queue_limits == {}
+    assert not app._declared_queues["lead"].rule.active
 
 
 def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_weights(app: App):

@@ -187,7 +187,7 @@ def test_tenant_weights_set_by_an_operator_override_weights_defined_in_code(stor
     assert store.forget_weight("default", "a")
     assert not store.forget_weight("default", "a")
     store.declare_weights({"default": {"a": 3}}, "code")
-    assert weights() == {"a": 3, "b": 4}
+    assert weights() == {"a": 3}
 
 
 def test_tenants_are_listed_with_ready_job_counts(store: Store):

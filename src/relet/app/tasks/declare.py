@@ -30,6 +30,7 @@ from relet.job.chunk import ChunkSpec
 from relet.rules.costs.budget import BudgetRule as Budget
 from relet.rules.limits.breaker import Breaker, task_breaker
 from relet.rules.limits.limits import QueueRule
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.schedules.schedule import Schedule
 from relet.store.external_tx.application import ApplicationDatabase
 
@@ -66,21 +67,14 @@ class TaskMixin(Producer):
     def __init__(self) -> None:
         self.tasks: dict[str, Task[..., Any]] = {}
         """The app's tasks, by name."""
-        self._declared_queue_limits: dict[str, QueueRule] = {}
-        """The queue limits that are declared in code, by queue name. See `App.queue`."""
-        self._declared_max_waits: dict[str, int] = {}
-        self._queues_counting_calls: set[str] = set()
+        self._declared_queues: dict[str, QueueDeclaration] = {}
+        """The queues that `App.queue` has named."""
         self._declared_limits: dict[str, QueueRule] = {}
         """The concurrency and rate of each `Limit` that the app's tasks use, by the limit's name.
 
         A worker saves these limits in the database when it starts.
         """
         self._operator_limits: Mapping[str, str] = {}
-        self._declared_weights: dict[str, Mapping[str, int]] = {}
-        """The tenant weights from `app.queue(shares=…)`, as {queue: {tenant: weight}}.
-
-        A tenant with a higher weight gets more of its jobs started in that queue.
-        """
         self._declared_breakers: dict[str, Breaker] = {}
         """The circuit breakers that are declared in code, by name.
 
@@ -344,6 +338,16 @@ class TaskMixin(Producer):
                     "same concurrency and rate. Create one Limit, and pass it to both tasks."
                 )
         return rules
+
+    @property
+    def _declared_queue_limits(self) -> Mapping[str, QueueRule]:
+        """The value of the released name `queue_limits_of_code`."""
+        return {name: queue.rule for name, queue in self._declared_queues.items()}
+
+    @property
+    def _declared_weights(self) -> Mapping[str, Mapping[str, int]]:
+        """The value of the released name `weights_of_code`."""
+        return {name: queue.shares for name, queue in self._declared_queues.items() if queue.shares}
 
     def _register(self, task: Task[..., Any]) -> None:
         existing = self.tasks.get(task.name)

@@ -48,6 +48,7 @@ from relet.errors import PayloadError, UsageError
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.rules.limits.breaker import Breaker, queue_breaker, task_breaker
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.runtime.forksafe import cached_property
 from relet.store.port.dependencies import ParentRow
 
@@ -124,8 +125,7 @@ class Producer(Protocol):
 
     _declared_breakers: dict[str, Breaker]
     """The circuit breakers that the app declares in code, by name."""
-    _queues_counting_calls: set[str]
-    """The queues that are declared with `counts="calls"`."""
+    _declared_queues: dict[str, QueueDeclaration]
     _operator_limits: Mapping[str, str]
     """The name of the limit that an operator has put on an adapter's task that declares none, by task name."""
     prices: Prices

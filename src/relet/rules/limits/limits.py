@@ -95,13 +95,6 @@ class QueueRule(NamedTuple):
         return ", ".join(parts)
 
 
-class QueueOptions(NamedTuple):
-    """What code declares about a queue beside its limits. Claims do not read these values."""
-
-    max_wait_us: int | None = None
-    counts_calls: bool = False
-
-
 class LimitCapacity(NamedTuple):
     """How many more jobs of a queue may start now.
 

@@ -53,6 +53,13 @@ same job in a tight loop.
 """
 
 
+REMOVED = "its removal from the code"
+"""The `changed_by` of a breaker that is no longer declared, and therefore not listed.
+
+Its row stays, because postponed jobs are woken through it. Workers with the earlier code may also open it again.
+"""
+
+
 class BreakerMethods(StoreMethods, ABC):
     """The store methods that change circuit breakers, shared by all database engines."""
 
@@ -66,13 +73,27 @@ class BreakerMethods(StoreMethods, ABC):
         The rule is usually up to date, so read it before opening a write transaction.
         """
         rows = self._read_rows("breaker_get", breaker=name)
-        if rows and _breaker_row(rows[0]).rule == rule:
+        stored = _breaker_row(rows[0]) if rows else None
+        if stored and stored.rule == rule and not _is_removed(stored):
             return False
         with self._db.write() as tx:
             text = encode_rule(rule)
             if tx.run("breaker_new", breaker=name, rule=text, by=storable(by)):
                 return True
+            if (row := _lock_breaker(tx, name)) and _is_removed(row):
+                _write_status(tx, row, row.status, by, now_in(tx))
             return tx.run("breaker_rule", breaker=name, rule=text) > 0
+
+    def remove_breakers(self, names: Collection[str]) -> None:
+        for name in sorted(names):
+            if any(_can_remove(_breaker_row(row)) for row in self._read_rows("breaker_get", breaker=name)):
+                self._remove_breaker(name)
+
+    @retry_transient
+    def _remove_breaker(self, name: str) -> None:
+        with self._db.write() as tx:
+            if (row := _lock_breaker(tx, name)) and _can_remove(row):
+                _write_status(tx, row, BreakerFacts(), REMOVED, now_in(tx))
 
     @retry_transient
     def report_outcomes(self, reports: Sequence[BreakerReport]) -> tuple[BreakerRow, ...]:
@@ -152,11 +173,13 @@ class BreakerReading(StoreMethods):
 
     def breakers(self) -> list[BreakerRow]:
         with self._db.read() as tx:
-            return [_with_probes(tx, _breaker_row(row)) for row in tx.all("breaker_all")]
+            rows = map(_breaker_row, tx.all("breaker_all"))
+            return [_with_probes(tx, row) for row in rows if not _is_removed(row)]
 
     def breaker(self, breaker: str) -> BreakerRow | None:
         with self._db.read() as tx:
-            return read_breaker(tx, breaker)
+            row = read_breaker(tx, breaker)
+        return None if row is None or _is_removed(row) else row
 
 
 def read_breaker(tx: Tx, breaker: str) -> BreakerRow | None:
@@ -187,6 +210,15 @@ def _with_probes(tx: Tx, row: BreakerRow) -> BreakerRow:
 
 def _count_active_probes(tx: Tx, breaker: str) -> int:
     return int(tx.all("probe_count_active", breaker=breaker)[0][0])
+
+
+def _is_removed(row: BreakerRow) -> bool:
+    return row.changed_by == REMOVED
+
+
+def _can_remove(row: BreakerRow) -> bool:
+    """Return whether a breaker is still in use, and is not one that an operator has opened."""
+    return not _is_removed(row) and (row.status.opened_at is None or row.changed_by == AUTOMATIC)
 
 
 def _lock_breaker(tx: Tx, breaker: str) -> BreakerRow | None:

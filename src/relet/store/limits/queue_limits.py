@@ -14,7 +14,6 @@ from relet.rules.limits.limits import (
     QUEUE,
     LimitTally,
     QueueLimit,
-    QueueOptions,
     QueueRule,
     decode_rates,
     encode_rates,
@@ -23,6 +22,7 @@ from relet.rules.limits.limits import (
     rule_name,
     used,
 )
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 
@@ -55,17 +55,14 @@ class QueueLimitMethods(StoreMethods):
     def declare_queue_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
         return sum(self._declare_limit(rule_name(queue), rules[queue], by) for queue in sorted(rules))
 
-    def declare_queue_options(self, options: Mapping[str, QueueOptions]) -> None:
-        rows = self._read_rows("queue_options_declared") if options else ()
-        stored = {queue: QueueOptions(max_wait_us, bool(counts_calls)) for queue, max_wait_us, counts_calls in rows}
-        for queue, new in options.items():
-            if new != stored.get(queue, QueueOptions()):
-                self._write_one(
-                    "queue_options_declare",
-                    queue=queue,
-                    max_wait_us=new.max_wait_us,
-                    counts_calls=int(new.counts_calls),
-                )
+    def declare_queue_options(self, queues: Mapping[str, QueueDeclaration]) -> None:
+        rows = self._read_rows("queue_options_declared") if queues else ()
+        stored = {queue: values for queue, *values in rows}
+        defaults = list(_option_columns(QueueDeclaration()).values())
+        for queue, declaration in queues.items():
+            columns = _option_columns(declaration)
+            if list(columns.values()) != stored.get(queue, defaults):
+                self._write_one("queue_options_declare", queue=queue, **columns)
 
     def set_max_wait(self, queue: str, max_wait_us: int | None) -> None:
         self._write_one("max_wait_put", queue=queue, max_wait_us=max_wait_us or 0)
@@ -88,6 +85,11 @@ class QueueLimitMethods(StoreMethods):
                 return False
             _write_rule(tx, name, before, rule, CODE, by)
             return True
+
+
+def _option_columns(queue: QueueDeclaration) -> dict[str, int | None]:
+    """Return the declared values that the table `queue` holds, in the order of `queue_options_declared`."""
+    return {"max_wait_us": queue.max_wait_us, "counts_calls": int(queue.counts_calls)}
 
 
 def _needs_update(row: Row, rule: QueueRule) -> bool:

@@ -180,20 +180,22 @@ class ShareMethods(StoreMethods):
         return self._write_one("weight_delete", queue=queue, tenant=tenant) > 0
 
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
-        return sum(self._declare_weights(queue, weights[queue], by) for queue in sorted(weights) if weights[queue])
+        return sum(self._declare_weights(queue, weights[queue], by) for queue in sorted(weights))
 
     @retry_transient
     def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str) -> int:
-        """Store the tenant weights declared in code for a queue, and return how many changed.
+        """Replace the tenant weights declared in code for a queue, and return how many changed.
 
         The stored weights are usually up to date, so they are read first to avoid a write transaction.
         """
         stored = {tenant: (weight, origin) for tenant, weight, origin in self._read_rows("weight_rows", queue=queue)}
         new = [tenant for tenant in sorted(weights) if _needs_update(stored.get(tenant), weights[tenant])]
-        if not new:
+        removed = sorted(tenant for tenant, (_, origin) in stored.items() if origin == CODE and tenant not in weights)
+        if not (new or removed):
             return 0
         with self._db.write() as tx:
-            return sum(_write_weight(tx, queue, tenant, weights[tenant], CODE, by) for tenant in new)
+            cleared = sum(tx.run("weight_undeclare", queue=queue, tenant=tenant) for tenant in removed)
+            return cleared + sum(_write_weight(tx, queue, tenant, weights[tenant], CODE, by) for tenant in new)
 
 
 def _needs_update(stored: tuple[int, str] | None, weight: int) -> bool:

@@ -10,7 +10,8 @@ from typing import Protocol
 
 from relet.rules.costs import budget as budgets
 from relet.rules.limits import breaker
-from relet.rules.limits.limits import QueueOptions, QueueRule
+from relet.rules.limits.limits import QueueRule
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.store.port.costs import BudgetAlert
 from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, ProbeClaim
@@ -39,7 +40,7 @@ class LimitPort(Protocol):
         """Store the queue limits declared in code, except where an operator has set one. Returns the number changed."""
         ...
 
-    def declare_queue_options(self, options: Mapping[str, QueueOptions]) -> None:
+    def declare_queue_options(self, queues: Mapping[str, QueueDeclaration]) -> None:
         """Store the options that code declares for these queues. An operator's `max_wait` still takes precedence."""
         ...
 
@@ -111,7 +112,7 @@ class LimitPort(Protocol):
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
         """Store the weights that code declares for dividing queues among tenants, and return the number changed.
 
-        A weight that an operator has set is kept.
+        The other weights that code has declared for these queues are deleted. A weight that an operator has set is kept.
         """
         ...
 
@@ -154,6 +155,10 @@ class LimitPort(Protocol):
 
         This does not open or close any breaker.
         """
+        ...
+
+    def remove_breakers(self, names: Collection[str]) -> None:
+        """Close these breakers and stop listing them, until they are declared again. Skip any that an operator holds open."""
         ...
 
     def report_outcomes(self, reports: Sequence[BreakerReport]) -> tuple[BreakerRow, ...]:

@@ -82,6 +82,10 @@ where w.origin = 'code' or excluded.origin = 'person';
 -- name: weight_delete
 delete from relet.weight where queue = :queue and tenant = :tenant;
 
+-- name: weight_undeclare
+-- Delete a tenant's weight, unless an operator has set it.
+delete from relet.weight where queue = :queue and tenant = :tenant and origin = 'code';
+
 -- name: weight_rows
 select w.tenant, w.weight, w.origin from relet.weight w where w.queue = :queue;
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
 from relet.errors import SettingsError
 from relet.job.chunk import ChunkSpec
 from relet.rules.limits.breaker import Breaker, BreakerRule, rules_of
+from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.retention import Retention
 from relet.rules.webhooks import webhook
 from relet.runtime.clock import SECOND
@@ -130,7 +131,7 @@ def worker_config(
     settings: Settings,
     tasks: Registry,
     breakers: Mapping[str, Breaker],
-    queues_counting_calls: Collection[str],
+    queues: Mapping[str, QueueDeclaration],
     *,
     is_burst: bool = False,
 ) -> WorkerConfig:
@@ -152,7 +153,7 @@ def worker_config(
         settings.claims == "durable",
         {name: task._spec.chunk for name, task in tasks.items() if task._spec.chunk is not None},
         is_burst,
-        frozenset(queues_counting_calls),
+        frozenset(name for name, queue in queues.items() if queue.counts_calls),
         settings.busy_heartbeat_us,
         settings.outage_grace_us,
     )
