@@ -131,7 +131,7 @@ def backfill_is_enqueued_slowly(shop: BusyShop) -> None:
 
 
 def backfill_drains_after_a_pause(shop: BusyShop) -> None:
-    shop.app.queues["default"].pause("database upgrade")
+    shop.app.queues["default"].pause("database upgrade", until="4h")
     keep(shop, 180, 30, partial(shop.enqueue, 10))
     shop.app.queues["default"].resume()
     run_some(shop, 1)

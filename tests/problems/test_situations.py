@@ -24,7 +24,7 @@ from relet.runtime.events import silent
 from relet.store.open import open_store
 from relet.testing import relet_test
 from relet.web.site import make_site
-from tests.problems import incidents, ordinary_week, situations, stated_waits
+from tests.problems import held_jobs, incidents, ordinary_week, situations, stated_waits
 from tests.problems.services import ROUTING_KEY, bodies
 from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
 from tests.store.beds import Bed
@@ -33,8 +33,9 @@ from tests.support.receiver import Receiver, status
 
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
-SITUATIONS |= stated_waits.HARMLESS | stated_waits.HARMFUL
+SITUATIONS |= stated_waits.HARMLESS | stated_waits.HARMFUL | held_jobs.HARMLESS | held_jobs.HARMFUL
 POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES, *stated_waits.ALSO_ON_POSTGRES)
+POSTGRES_SITUATIONS += held_jobs.ALSO_ON_POSTGRES
 
 
 @pytest.fixture
@@ -90,6 +91,7 @@ def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_onc
         "a routine hangs",
         "a routine keeps snoozing",
         "jobs keep retrying later",
+        *held_jobs.FORGOTTEN,
     ],
 )
 def test_doctor_shows_an_advisory_warning_as_a_note(shop: BusyShop, name: str):

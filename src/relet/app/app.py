@@ -183,8 +183,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         - `per_worker`: how many of the queue's jobs may run at once in each worker.
         - `counts`: what these three limits count. The default is "jobs". With "calls", the many jobs that a chunk task
           handles in one call count as one.
-        - `max_wait`: how long a ready job may wait, such as "1m". A longer wait raises a critical alert, unless the
-          queue is paused with a reason or an end. The job still runs.
+        - `max_wait`: how long a job may wait for a worker, or for a `Limit` without `per=`, such as "1m". A longer wait
+          raises a critical alert, unless the queue or the limit is paused with a reason or an end. The job still runs.
         - `shares`: how the queue is divided among tenants (the customers that the task option `fair_by` names).
           `{"gold": 3}` gives the tenant "gold" three times the usual share.
         - `breaker`: a circuit breaker that stops the queue for a while when its jobs keep failing.

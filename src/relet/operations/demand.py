@@ -95,15 +95,15 @@ class DemandSnapshot(msgspec.Struct, frozen=True):
         Jobs held back by a pause or a limit do not count, because more workers would not help them.
         """
         rows = [row for row in self.queues if run_conditions.serves(queues, row.name)]
-        startable = [(row, count) for row in rows if (count := _startable(row))]
-        oldest = min((row.oldest_ready_at or self.now for row, _ in startable), default=self.now)
+        startable = [row for row in rows if row.startable]
+        oldest = min((row.oldest_ready_at or self.now for row in startable), default=self.now)
         runs = (run for run in self.runs if run_conditions.serves(queues, run.queue))
-        ready = sum(count for _, count in startable)
+        ready = sum(row.startable for row in startable)
         running = sum(row.running for row in rows)
         if any(worker.held > worker.slots for worker in self.workers):  # The jobs of a chunk share one slot.
             serving = [worker for worker in self.workers if _queues_overlap(queues, worker.queues)]
             running = min(running, sum(min(worker.held, worker.slots) for worker in serving))
-        blocked = {row.name for row in rows if not _startable(row._replace(ready=1))}
+        blocked = {row.name for row in rows if not row._replace(ready=1).startable}
         has_due_work = any(run_conditions.serves(queues, name) and name not in blocked for name in self.due_queues)
         return Load(ready, running, _mean_us(runs), max(0, self.now - oldest), has_due_work)
 
@@ -161,17 +161,6 @@ def _queues_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:
     return any(run_conditions.serves(ours, queue) for queue in theirs or ["*"]) or any(
         run_conditions.serves(theirs, queue) for queue in ours or ["*"]
     )
-
-
-def _startable(row: QueueRow) -> int:
-    """Return how many of a queue's ready jobs could start now, given its pause and limits, if there were enough
-    workers.
-    """
-    if row.paused_at is not None or (row.limit and row.limit.next_at is not None):
-        return 0
-    if row.limit is None or row.limit.rule.concurrency is None:
-        return row.ready
-    return min(row.ready, max(0, row.limit.rule.concurrency - row.limit.running))
 
 
 def _mean_us(runs: Iterable[RunStatsTotal]) -> int:

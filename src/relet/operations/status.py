@@ -42,7 +42,7 @@ def read_status(
     counts = store.insights.counts(CAP)
     # A flow can have an undo job, which sits in the state `waiting` until it is needed.
     # To leave those jobs out of the total, add up the per-queue counts, which exclude them.
-    counts[State.WAITING] = sum(queue.waiting for queue in snapshot.queues)
+    counts[State.WAITING] = min(CAP, sum(queue.waiting for queue in snapshot.queues))
     return Status(
         url=store.url,
         now=from_at(snapshot.now),

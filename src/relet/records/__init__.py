@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from relet.records.jobs import WhyJob as WhyJob
     from relet.records.limits import KeyInfo as KeyInfo
     from relet.records.limits import LimitInfo as LimitInfo
+    from relet.records.queues import HeldJobs as HeldJobs
     from relet.records.queues import QueueInfo as QueueInfo
     from relet.records.queues import ShareInfo as ShareInfo
     from relet.records.schedules import Backfill as Backfill
@@ -76,7 +77,7 @@ _NAMES_BY_MODULE = {
         "WhyJob",
     ),
     "admin": ("BulkAction", "BulkJob", "BulkPreview", "CustomerInfo", "HoldInfo", "SavedView", "TaskStats"),
-    "queues": ("QueueInfo", "ShareInfo"),
+    "queues": ("HeldJobs", "QueueInfo", "ShareInfo"),
     "schedules": ("Backfill", "FiringInfo", "RoutineStatus", "ScheduleStatus"),
 }
 

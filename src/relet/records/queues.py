@@ -4,16 +4,65 @@ from __future__ import annotations
 
 from datetime import datetime
 from typing import Any
+from urllib.parse import quote
 
 from relet.formats.duration import exact_us
 from relet.formats.moment import from_at_or_none
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.rules.limits.limits import QueueLimit, format_rates
-from relet.store.port.rows import QueueRow, ShareRow
+from relet.store.port.rows import HeldBy, HeldRow, QueueRow, ShareRow
 
 CAP = 100_000
 """The number of jobs at which counting stops."""
+
+
+_HOLDERS: dict[HeldBy, tuple[str, str]] = {
+    "shared_limit": ("limit {name}", "/limits/{name}"),
+    "keyed_limit": ("keys of limit {name}", "/limits/{name}"),
+    "order_key": ("order keys", "/lines"),
+    "schedule": ("other schedules", "/routines"),
+    "queue_pause": ("the queue's pause", "/queues/{queue}"),
+    "queue_limit": ("the queue's limit", "/queues/{queue}"),
+    "breaker": ("breaker {name}", "/limits"),
+    "customer": ("paused or throttled customers", "/customers"),
+}
+"""The text and the dashboard page for each cause."""
+
+
+class HeldJobs(Record, frozen=True):
+    """The jobs of one queue that are due, but that one cause holds back. More workers would not start them.
+
+    The queue also counts each of these jobs as waiting, scheduled or ready.
+    """
+
+    cause: HeldBy
+    """What holds the jobs. A "shared_limit" is a `Limit` without `per=`, and a "keyed_limit" is one with it. The cause
+    "schedule" is the option `blocks`, and "customer" is a pause or a throttle of customers.
+    """
+    name: RedactedText
+    """The name of the limit or the circuit breaker. It is empty for the other causes."""
+    jobs: int
+    since: datetime
+    """Since when the oldest of these jobs has been held."""
+    task: str
+    """The task of the oldest job. It is empty if the cause holds the whole queue."""
+    paused: bool
+    """Whether the limit, or the oldest job's key of it, is paused."""
+    held_by: RedactedText
+    """The cause as readable text, such as "limit stripe"."""
+    page: str
+    """The dashboard page that shows the cause."""
+
+    @classmethod
+    def of(cls, row: HeldRow, queue: str) -> HeldJobs:
+        """Build the record from a store row."""
+        text, page = _HOLDERS[row.cause]
+        return cls._from(
+            row,
+            held_by=text.format(name=row.name) + (" (paused)" if row.paused else ""),
+            page=page.format(name=quote(row.name, safe=""), queue=quote(queue, safe="")),
+        )
 
 
 class QueueInfo(Record, frozen=True):
@@ -60,7 +109,11 @@ class QueueInfo(Record, frozen=True):
     counts: str = "jobs"
     """What the queue's limits count: "jobs", or the "calls" of chunk tasks."""
     max_wait: str | None = None
-    """How long a ready job may wait before that is critical, such as "1m"."""
+    """How long a job may be ready, or wait for a shared limit, before that is critical, such as "1m"."""
+    held_jobs: int = 0
+    """The number of jobs that are due, but that a limit, an order key, a pause or a circuit breaker holds back."""
+    held: tuple[HeldJobs, ...] = ()
+    """These jobs by cause. The longest wait comes first."""
 
     @classmethod
     def of(cls, row: QueueRow) -> QueueInfo:
@@ -71,6 +124,8 @@ class QueueInfo(Record, frozen=True):
             state="paused" if row.paused_at is not None else "closed" if row.closed_at is not None else "open",
             counts="calls" if row.counts_calls else "jobs",
             max_wait=exact_us(row.max_wait_us) if row.max_wait_us else None,
+            held_jobs=min(CAP, sum(held.jobs for held in row.held)),
+            held=tuple(HeldJobs.of(held, row.name) for held in row.held),
             **_limit_fields(row.limit),
         )
 

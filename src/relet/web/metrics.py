@@ -1,8 +1,8 @@
 """`/metrics`, in the Prometheus text format or in OpenMetrics.
 
 Counters come from totals that workers accumulate in the store, so they survive restarts and are the same on every
-server. Labels hold the names of queues, tasks, workers, circuit breakers, schedules and language models. No label
-identifies a single job.
+server. Labels hold the names of queues, tasks, workers, limits, circuit breakers, schedules and language models. No
+label identifies a single job.
 """
 
 from __future__ import annotations
@@ -140,6 +140,7 @@ def metrics(
     yield from _event_metrics(insights.event_counts())
     outlook = DemandSnapshot.of(store)
     yield from _queue_metrics(outlook.queues, now)
+    yield from _held_metrics(outlook.queues, now)
     yield _scaling_metric(outlook)
     yield from _worker_metrics(insights.sessions())
     yield from _breaker_metrics(insights.breakers(), now)
@@ -220,7 +221,7 @@ def _queue_metrics(rows: Iterable[QueueRow], now: int) -> Iterator[Metric]:
     oldest = GaugeMetricFamily(
         "relet_queue_oldest_seconds", "How long the oldest ready job has been ready.", labels=["queue"]
     )
-    max_wait = GaugeMetricFamily("relet_queue_max_wait_seconds", "How long a ready job may wait.", labels=["queue"])
+    max_wait = GaugeMetricFamily("relet_queue_max_wait_seconds", "How long a job may wait.", labels=["queue"])
     dead = GaugeMetricFamily("relet_dead_jobs", "Unresolved dead letters, up to 100,000.", labels=["queue"])
     paused = GaugeMetricFamily("relet_queue_paused", "1 if the queue is paused.", labels=["queue"])
     for row in rows:
@@ -232,6 +233,19 @@ def _queue_metrics(rows: Iterable[QueueRow], now: int) -> Iterator[Metric]:
         dead.add_metric([row.name], row.dead)
         paused.add_metric([row.name], int(row.paused_at is not None))
     yield from (jobs, oldest, max_wait, dead, paused)
+
+
+def _held_metrics(rows: Iterable[QueueRow], now: int) -> Iterator[Metric]:
+    labels = ["queue", "cause", "name"]
+    jobs = GaugeMetricFamily("relet_queue_held_jobs", "Jobs that are due but held back, up to 100,000.", labels=labels)
+    oldest = GaugeMetricFamily(
+        "relet_queue_held_oldest_seconds", "How long the oldest of these jobs has been held back.", labels=labels
+    )
+    for row in rows:
+        for held in row.held:
+            jobs.add_metric([row.name, held.cause, held.name], held.jobs)
+            oldest.add_metric([row.name, held.cause, held.name], max(0, now - held.since) / SECOND)
+    yield from (jobs, oldest)
 
 
 def _scaling_metric(outlook: DemandSnapshot) -> Metric:

@@ -233,6 +233,8 @@ def test_rate_limit_also_holds_for_a_sender_without_the_task(shop):
     result = Celery(relet=shop.relet, set_as_current=False).send_task("shop.limited")
 
     until(lambda: shop.jobs(result)[0].state == "waiting")
+    (held,) = until(lambda: [held for queue in shop.relet.status().queues for held in queue.held if held.name])
+    assert (held.cause, held.name) == ("shared_limit", "shop.limited")
 
 
 def test_native_tasks_and_flows_share_the_worker(shop):

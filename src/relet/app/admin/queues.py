@@ -56,7 +56,7 @@ class Queue(Handle):
         - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
         - `rate`: how often jobs may start, such as "50/min" or "10/s". Combine rates as in "500/min;20000/day".
         - `per_worker`: how many of the queue's jobs may run at once in each worker.
-        - `max_wait`: how long a ready job may wait before that raises a critical alert.
+        - `max_wait`: how long a job may wait for a worker or a shared limit before that raises a critical alert.
 
         Omit a limit to keep it, or pass None to remove it. Running jobs continue. Raises UsageError for an invalid
         value.

@@ -50,7 +50,7 @@ def configure(parser: Parser) -> None:
     limit.add_argument("--concurrency", metavar="N", help="jobs that run at once, in all workers together")
     limit.add_argument("--rate", metavar="RATE", help='job starts per period: "50/min", "10/s;20000/day"')
     limit.add_argument("--per-worker", metavar="N", help="jobs that run at once in each worker")
-    limit.add_argument("--max-wait", metavar="DURATION", help="how long a ready job may wait before that is critical")
+    limit.add_argument("--max-wait", metavar="DURATION", help="how long a job may wait before that is critical")
     unlimit = subcommands.add("unlimit", "remove the limits of queues", run_unlimit)
     unlimit.add_argument(
         "--forget",
@@ -99,6 +99,7 @@ def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
         Column("scheduled", lambda queue: format_count(queue.scheduled), right=True),
         Column("dead", lambda queue: format_count(queue.dead), right=True),
         Column("oldest ready", lambda queue: ago(queue.oldest_ready_at, now), right=True),
+        Column("held back", lambda queue: format_count(queue.held_jobs), right=True, optional=True),
         Column("max wait", lambda queue: queue.max_wait or "", right=True, optional=True),
         Column("limit", lambda queue: queue.limit_use or "", flexible=True, optional=True),
         Column("note", lambda queue: _note(queue, now, states), flexible=True, optional=True),
@@ -117,6 +118,8 @@ def _note(queue: QueueInfo, now: int, breakers: Mapping[str, str]) -> str:
         until = f", resumes {ago(queue.paused_until, now)}" if queue.paused_until else ""
         reason = f": {queue.pause_reason}" if queue.pause_reason else ""
         notes.append(f"by {queue.paused_by}{reason}{until}")
+    elif queue.held:
+        notes.append(f"held for {ago(queue.held[0].since, now)} by {queue.held[0].held_by}")
     return ", ".join(notes)
 
 

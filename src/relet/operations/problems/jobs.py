@@ -151,8 +151,8 @@ def blocked_lines(snapshot: Snapshot) -> Problems:
 def blocking_limits(snapshot: Snapshot) -> Problems:
     """Report jobs that are blocked by an undeclared or paused rate or concurrency limit.
 
-    The pause may apply to the whole limit, or only to one key, such as a customer id. An operator's pause with a
-    reason or an end is not a problem.
+    The pause may apply to the whole limit, or only to one key, such as a customer id. An operator's pause with an
+    end is not a problem, and one with a reason is left to `forgotten_limits`.
     """
     stuck = snapshot.facts.stuck
     for group in (*stuck[StuckReason.UNDECLARED_LIMIT], *stuck[StuckReason.PAUSED_LIMIT]):
@@ -189,22 +189,39 @@ def blocking_limits(snapshot: Snapshot) -> Problems:
             yield replace(_stuck(Kind.LIMIT_PAUSED, "warning", group, what, "relet why {id}"), quiet=quiet)
 
 
+def forgotten_limits(snapshot: Snapshot) -> Problems:
+    """Report the limits whose pause, or that of a key, has a reason but no end and has held jobs for long."""
+    for group in snapshot.facts.stuck[StuckReason.EXPLAINED_PAUSE]:
+        name = group.name
+        if (limit := snapshot.store.insights.limit(name)) is None:
+            continue
+        what = f"limit {name} is paused for {_count(group, 'key')} with waiting jobs"
+        advice = f"see the key and the reason: relet why {id_text(group.oldest_id)}"
+        if (limit.paused_until or 0) >= FOREVER:
+            what = f"limit {name} is paused by {limit.changed_by} ({snapshot.jobs_wait(limit.waiting)}): {limit.pause_reason}"
+            advice = f"when that is over: relet limits resume {quote(name)}"
+        pause = Problem(Kind.LIMIT_PAUSED, name, "info", what, advice, group.since_at, page_of("limits", name))
+        if (problem := snapshot.warn_if_forgotten(pause, group.since_at)) is not pause:
+            yield problem
+
+
 def held_customers(snapshot: Snapshot) -> Problems:
     """Report customers that are paused or throttled, so that they are not forgotten.
 
-    A pause with neither a reason nor an end becomes a warning once it has held a job for some time.
+    A pause without an end becomes a warning once it has held a job for some time, which is longer if it has a reason.
     """
-    stuck = snapshot.facts.stuck[StuckReason.PAUSED_CUSTOMER]
-    forgotten = {group.name for group in stuck if not snapshot.is_recent(group.since_at)}
+    held_since = {group.name: group.since_at for group in snapshot.facts.stuck[StuckReason.PAUSED_CUSTOMER]}
     for hold in snapshot.store.insights.holds():
         customer = f"{hold.field} {hold.value}" if snapshot.names_customers else "a customer"
         what = f"{customer} is {f'throttled to {hold.rate}' if hold.rate else 'paused'} by {hold.created_by}"
-        severity: Severity = "info"
-        if hold.name in forgotten:
-            severity = "warning"
-            what += " without a reason, and jobs wait"
         page = f"/customers?{urlencode({'field': hold.field})}"
         fix = ("customers.resume", {"field": hold.field, "value": hold.value}) if snapshot.names_customers else None
-        yield Problem(
-            Kind.CUSTOMER_HELD, hold.name, severity, what, "relet customers holds", hold.created_at, page, fix=fix
+        problem = Problem(
+            Kind.CUSTOMER_HELD, hold.name, "info", what, "relet customers holds", hold.created_at, page, fix=fix
         )
+        held_at = held_since.get(hold.name)
+        if held_at is not None and hold.reason:
+            problem = snapshot.warn_if_forgotten(problem, held_at)
+        elif held_at is not None and not snapshot.is_recent(held_at):
+            problem = replace(problem, severity="warning", what=f"{what} without a reason, and jobs wait")
+        yield problem

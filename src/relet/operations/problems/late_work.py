@@ -1,14 +1,13 @@
-"""Detect late jobs: those past their queue's `max_wait`, or else those that have waited an hour while others start."""
+"""Detect the late jobs of a queue without a `max_wait`: those that have waited an hour while others start."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from math import ceil
-from shlex import quote
 
 from msgspec.structs import replace
 
-from relet.formats.duration import format_us, to_us
+from relet.formats.duration import format_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.queues import QueueInfo
@@ -41,33 +40,6 @@ FULL_USE = 0.8
 """The average use from which a limit counts as used in full. Time between two jobs keeps that below 1."""
 
 
-def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problems:
-    """Report a queue whose oldest job, which became ready at `ready_at`, has waited longer than its `max_wait`.
-
-    After a long pause, the workers get that time once more, so that the end of a planned pause pages nobody.
-    """
-    if queue.max_wait is None or (queue.paused_at and (queue.pause_reason or queue.paused_until)):
-        return
-    name = queue.name
-    max_wait_us = to_us(queue.max_wait, name="max_wait")
-    if snapshot.now - ready_at <= max_wait_us:
-        return
-    began_at = max(ready_at, snapshot.store.insights.queue_resumed_at(name))
-    if snapshot.now - began_at <= max_wait_us:
-        return
-    what = (
-        f"the oldest job in queue {name} has waited for {format_us(snapshot.now - ready_at)}, and its max_wait is "
-        f"{queue.max_wait} ({snapshot.jobs_wait(queue.ready)})"
-    )
-    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
-    if queue.limit:
-        advice = f"check its limit, of which it uses {queue.limit_use}: relet queues limit {quote(name)}; or {advice}"
-    since_at = began_at + max_wait_us
-    page = page_of("queues", name)
-    problem = Problem(Kind.BACKLOG, name, "critical", what, advice, since_at, page, tuple(causes), queue=name)
-    yield _with_slowdown(snapshot, problem, began_at)
-
-
 def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
     """Warn of jobs that have waited for an hour, if their backlog does not shrink or no job of their task starts.
 
@@ -86,7 +58,7 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
         return
     since_at = max(now - LATE_US, began_at + FILL_US + MINUTE) // MINUTE * MINUTE
     throughput = insights.throughput(name, since_at, MINUTE)
-    if _uses_its_limit(snapshot, queue, throughput, now - since_at):
+    if uses_its_limit(snapshot, queue, throughput, now - since_at):
         return
     late = [
         one
@@ -111,10 +83,10 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     what = f"jobs of {first.task} have waited in queue {name} for {format_us(now - first.ready_at)}, and {because}"
     page = page_of("queues", name)
     problem = Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
-    yield _with_slowdown(snapshot, problem, began_at)
+    yield with_slowdown(snapshot, problem, began_at)
 
 
-def _with_slowdown(snapshot: Snapshot, backlog: Problem, began_at: int) -> Problem:
+def with_slowdown(snapshot: Snapshot, backlog: Problem, began_at: int) -> Problem:
     """Say if the queue's runs have become slower, because more workers could then make things worse."""
     if not (slowdown := _slowdown(snapshot, backlog.queue, began_at)):
         return backlog
@@ -142,7 +114,7 @@ def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:
     return f"a run of {task} now takes {format_us(mean_us)}, against {format_us(earlier_us)} before"
 
 
-def _uses_its_limit(snapshot: Snapshot, queue: QueueInfo, throughput: Throughput, span_us: int) -> bool:
+def uses_its_limit(snapshot: Snapshot, queue: QueueInfo, throughput: Throughput, span_us: int) -> bool:
     """Return whether a rate or a concurrency limit of the queue is used in full, now or on average over `span_us`.
 
     The statistics count jobs, so a limit on calls is judged by its present use alone.

@@ -13,7 +13,8 @@ from relet.formats.ids import id_text
 from relet.job.flow_versions import version_in
 from relet.job.requirements import VERSION_NEEDS, is_internal
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
-from relet.operations.problems.late_work import late_work, past_max_wait
+from relet.operations.problems.late_work import late_work
+from relet.operations.problems.max_wait import past_max_wait
 from relet.operations.problems.runs import held_by_runs, tasks_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import ago, plural, to_epoch_us
@@ -118,8 +119,10 @@ def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
     problem = Problem(
         Kind.QUEUE_PAUSED, name, "info", what, advice, paused_at, page, fix=("queues.resume", {"name": name})
     )
-    if queue.pause_reason or queue.paused_until or queue.oldest_ready_at is None:
+    if queue.paused_until or not queue.held:
         return problem
+    if queue.pause_reason or queue.oldest_ready_at is None:
+        return snapshot.warn_if_forgotten(problem, max(paused_at, to_epoch_us(queue.held[0].since)))
     stalled_at = max(paused_at, to_epoch_us(queue.oldest_ready_at))
     return replace(problem, severity="critical", quiet=snapshot.is_recent(stalled_at))
 
@@ -159,7 +162,7 @@ def _unserved(snapshot: Snapshot, queue: QueueInfo, ready_at: int) -> Problem:
     since_at = max(ready_at, snapshot.last_run_at(name))
     # A worker that is being replaced takes no new jobs, but may still be finishing a long one.
     is_finishing = queue.running > 0 and any(run.queue == name and snapshot.is_working(run) for run in snapshot.runs)
-    quiet = is_finishing or snapshot.is_recent(_stalled_since(snapshot, queue, ready_at))
+    quiet = is_finishing or snapshot.may_wait_for_worker(name, _stalled_since(snapshot, queue, ready_at))
     page = page_of("queues", name)
     return Problem(Kind.QUEUE_UNSERVED, name, "critical", what, advice, since_at, page, causes, quiet=quiet)
 
@@ -367,6 +370,13 @@ def open_breakers(snapshot: Snapshot) -> Problems:
         fix = ("breakers.close", {"name": name})
         assert status.opened_at is not None, "The snapshot has only open breakers."
         problem = Problem(Kind.BREAKER_OPEN, name, severity, what, advice, status.opened_at, "/limits", causes, fix)
+        if severity == "info" and (held_at := _held_by_breaker_since(snapshot, name)):
+            problem = snapshot.warn_if_forgotten(problem, max(held_at, status.opened_at))
         task = name.removeprefix(TASK) if name.startswith(TASK) else ""
         failure = snapshot.failures.key_of_error(status.error, task) if status.error else ""
         yield replace(problem, quiet=snapshot.is_recent(status.opened_at), alerted_with=failure)
+
+
+def _held_by_breaker_since(snapshot: Snapshot, name: str) -> int | None:
+    groups = (held for queue in snapshot.queues for held in queue.held if (held.cause, held.name) == ("breaker", name))
+    return min((to_epoch_us(held.since) for held in groups), default=None)

@@ -120,7 +120,7 @@ def _overdue(row: ScheduleRow, snapshot: Snapshot) -> Problems:
         what = f"was due {format_us(now - row.due_at)} ago, and no worker has fired it"
         causes = Kind.NO_WORKER, Kind.SCHEDULE_UNRUNNABLE.key(name)
         problem = _problem(Kind.SCHEDULE_OVERDUE, "critical", row, what, advice, row.due_at, *causes)
-        yield replace(problem, quiet=snapshot.is_recent(row.due_at))
+        yield replace(problem, quiet=snapshot.may_wait_for_worker(row.definition.queue, row.due_at))
     elif (waits_since := _waiting_since(row)) is not None and now - waits_since > LONG_WAIT_US:
         others = row.definition.depends_on
         what = f"has waited for {', '.join(others)} for {format_us(now - waits_since)}"

@@ -10,9 +10,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from relet.formats.duration import format_us, to_us
 from relet.formats.moment import from_at
 from relet.job.state import State
 from relet.operations.problems.failure_groups import FailureGroups
+from relet.operations.problems.kinds import Problem
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
@@ -20,20 +22,23 @@ from relet.records.worker_advice import WorkerAdvice
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
 from relet.rules.monitoring.losses import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
-from relet.rules.monitoring.run_conditions import LiveWorker
+from relet.rules.monitoring.run_conditions import LiveWorker, serves
 from relet.rules.monitoring.run_stats import RunCounters
+from relet.rules.monitoring.uptime import CLEAN_EXITS
 from relet.rules.schedules.schedule import Mode
 from relet.rules.webhooks import webhook
-from relet.runtime.clock import MINUTE
+from relet.runtime.clock import HOUR, MINUTE
 from relet.runtime.forksafe import cached_property
 from relet.store.external_tx.application import ApplicationDatabase
-from relet.store.port.problems import ProblemFacts, RunningJob
+from relet.store.port.problems import ProblemFacts, RunningJob, WorkerExit
 from relet.store.port.rows import BreakerRow, JobFilter, JobRow, SessionRow
 from relet.store.port.store import Store
 from relet.store.port.webhooks import WebhookQueue
 
 LOST_WORKER_US = 15 * MINUTE
 """How long a worker's death stays on the list of problems."""
+FORGOTTEN_PAUSE_US = HOUR
+"""How long a pause with a reason, but without an end, may hold jobs before it is a warning."""
 MAX_SCHEDULES = 200
 MAX_RUNS = 5_000
 MAX_SEARCHED_TASKS = 3
@@ -147,6 +152,30 @@ class Snapshot(msgspec.Struct, dict=True):
         """The statistics of all time, by queue and task. They are read only if a run seems to hang."""
         return {(row.queue, row.task): row.figure for row in self.store.insights.run_stats_totals()}
 
+    @cached_property
+    def last_exits(self) -> list[WorkerExit]:
+        """How the most recent workers have ended. This is read only if a queue with a `max_wait` has no worker."""
+        return self.store.insights.last_exits()
+
+    def may_wait_for_worker(self, queue: str, since_at: int) -> bool:
+        """Return whether it is too early to alert about work that has had no worker since a time.
+
+        That takes `alert_after`, or the queue's `max_wait` if its last worker was a burst worker that exited cleanly.
+        """
+        max_wait_us = next((max_wait_us_of(one) for one in self.queues if one.name == queue), None)
+        if max_wait_us and not any(worker.serves(queue) for worker in self.claiming):
+            last = next((one for one in self.last_exits if serves(one.queues, queue)), None)
+            if last and last.is_burst and last.cause in CLEAN_EXITS:
+                return self.now - since_at <= max_wait_us
+        return self.is_recent(since_at)
+
+    def warn_if_forgotten(self, pause: Problem, held_at: int) -> Problem:
+        """Turn the note about a pause without an end into a warning, if it has held jobs since `held_at` for too long."""
+        if self.now - held_at < FORGOTTEN_PAUSE_US:
+            return pause
+        what = f"{pause.what}; it has no end, and has held jobs for {format_us(self.now - held_at)}"
+        return replace(pause, severity="warning", what=what, advisory=True)
+
     def outcomes(self, task: str) -> list[Outcomes]:
         """Read how a task's jobs have ended in the last day, oldest first."""
         return self.store.insights.task_outcomes(task, [row.queue for row in self.facts.activity if row.task == task])
@@ -214,6 +243,11 @@ def read_snapshot(
         project=project,
         databases=databases or databases_of(declared or {}),
     )
+
+
+def max_wait_us_of(queue: QueueInfo) -> int | None:
+    """Return how long a queue's jobs may wait, if it says so."""
+    return to_us(queue.max_wait, name="max_wait") if queue.max_wait else None
 
 
 def databases_of(tasks: Mapping[str, Any]) -> Sequence[ApplicationDatabase]:

@@ -50,7 +50,7 @@ def no_worker(snapshot: Snapshot) -> Problems:
     yield Problem(Kind.NO_WORKER, "", "warning", _describe_absence(snapshot), remedy, since_at, "/workers", quiet=True)
     reported = {queue.name for queue in snapshot.queues if queue.ready or queue.paused_at}
     for name, due_at in snapshot.store.insights.unreleased_jobs(snapshot.cap).items():
-        if name not in reported and not snapshot.is_recent(due_at):
+        if name not in reported and not snapshot.may_wait_for_worker(name, due_at):
             what = f"no worker is running for queue {name}, in which jobs are due"
             page = page_of("queues", name)
             yield Problem(Kind.QUEUE_UNSERVED, name, "critical", what, remedy, due_at, page, (Kind.NO_WORKER,))

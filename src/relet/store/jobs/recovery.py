@@ -64,6 +64,7 @@ class SessionMethods(StoreMethods):
                 "timeouts": json.dumps(info.timeouts),
                 "outlasts_lease": int(info.outlasts_lease),
                 "retention": info.retention and msgspec.json.encode(info.retention).decode(),
+                "is_burst": int(info.retention is not None and info.retention.is_burst),
             }
             former = info.former or _NO_SESSION
             tx.run("session_open", **asdict(info) | lists | code, lease_us=lease_us, session_id=former)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
+from relet.store.limits.held_jobs import with_held_jobs
 from relet.store.limits.queue_limits import limits_in
 from relet.store.port.page import ANY_TEXT, MAX_PAGE_SIZE
 from relet.store.port.rows import QueueRow, ShareRow
@@ -23,11 +24,11 @@ class QueueReading(StoreMethods):
 
     def queues(self, cap: int = 100_000) -> list[QueueRow]:
         with self._db.read() as tx:
-            return all_queues(tx, cap)
+            return with_held_jobs(tx, all_queues(tx, cap), cap)
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
         with self._db.read() as tx:
-            return next(iter(all_queues(tx, cap, name)), QueueRow(name))
+            return next(iter(with_held_jobs(tx, all_queues(tx, cap, name), cap, name)), QueueRow(name))
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
         rows = self._read_rows("share_rows", queue=queue, cap=cap, limit=MAX_PAGE_SIZE)

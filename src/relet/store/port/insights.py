@@ -285,7 +285,7 @@ class Insights(
     def queues(self, cap: int = 100_000) -> list[QueueRow]:
         """Return every queue that has jobs or is paused, closed or limited, by name.
 
-        `dead` counts unresolved dead letters.
+        `dead` counts unresolved dead letters, and `held` describes the jobs that are due but held back.
         """
         ...
 

@@ -24,6 +24,7 @@ class StuckReason(StrEnum):
     DEAD_PARENT = auto()
     UNDECLARED_LIMIT = auto()
     PAUSED_LIMIT = auto()
+    EXPLAINED_PAUSE = auto()
     PAUSED_CUSTOMER = auto()
     EVENT_WAIT = auto()
 
@@ -128,6 +129,14 @@ class BlockedKey(NamedTuple):
     holders: list[bytes]
 
 
+class WorkerExit(NamedTuple):
+    """How a worker has ended."""
+
+    queues: list[str]
+    is_burst: bool
+    cause: str
+
+
 class ProblemFacts(NamedTuple):
     """The data from which operational problems are detected, such as stuck jobs and failing queues.
 
@@ -201,6 +210,17 @@ class ProblemInsights(Protocol):
 
         A pause is long if it has lasted half of the queue's `max_wait`, or half an hour if the queue has none.
         """
+        ...
+
+    def limit_resumes_at(self, limit: str, long_us: int) -> int:
+        """Return when an operator's pause of a limit without keys ends or has ended, or 0 if there is none.
+
+        A current pause counts if it has a reason or an end, and a past one if it has lasted at least `long_us`.
+        """
+        ...
+
+    def last_exits(self) -> list[WorkerExit]:
+        """Return how the most recent workers have ended, the latest first. Those that only send webhooks are left out."""
         ...
 
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:

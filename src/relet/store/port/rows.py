@@ -1,7 +1,7 @@
 """The row and filter types for reading jobs, workers, queues, limits, schedules and dead letters from the store."""
 
 import json
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -177,6 +177,23 @@ class MutedRow(msgspec.Struct, frozen=True):
     """When Relet last resolved a dead letter with this error. It does that automatically while the error is muted."""
 
 
+HeldBy = Literal[
+    "shared_limit", "keyed_limit", "order_key", "schedule", "queue_pause", "queue_limit", "breaker", "customer"
+]
+"""What keeps a job that is due from starting, however many workers are free."""
+
+
+class HeldRow(NamedTuple):
+    """The jobs of one queue that one cause holds back. See `relet.records.queues.HeldJobs`."""
+
+    cause: HeldBy
+    name: str
+    jobs: int
+    since: int
+    task: str = ""
+    paused: bool = False
+
+
 class QueueRow(NamedTuple):
     """One queue with its settings and job counts. Counts stop at a maximum, and are then shown like "10,000+"."""
 
@@ -200,6 +217,17 @@ class QueueRow(NamedTuple):
     limit: QueueLimit | None = None
     waiting: int = 0
     """The number of jobs that wait for other jobs, or for a per-key concurrency or rate limit."""
+    held: tuple[HeldRow, ...] = ()
+    """The jobs that are due but held back, by cause. The longest wait comes first."""
+
+    @property
+    def startable(self) -> int:
+        """How many ready jobs could start now, given the queue's pause and limits, if there were enough workers."""
+        if self.paused_at is not None or (self.limit and self.limit.next_at is not None):
+            return 0
+        if self.limit is None or self.limit.rule.concurrency is None:
+            return self.ready
+        return min(self.ready, max(0, self.limit.rule.concurrency - self.limit.running))
 
 
 class LimitRow(msgspec.Struct, frozen=True):

@@ -57,7 +57,7 @@ _TYPES = {
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
     **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect", "undo_jobs"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
-    **dict.fromkeys(("event_mark", "event_tx", "admit", "open", "abandoned", "counts_calls"), "int8"),
+    **dict.fromkeys(("event_mark", "event_tx", "admit", "open", "abandoned", "counts_calls", "is_burst"), "int8"),
     "percent": "float8",
 }
 """The PostgreSQL type of each SQL parameter, by name. Omits text parameters and names whose suffix implies the type."""

@@ -111,6 +111,8 @@ create table relet.scheduled (
 create index scheduled_due on relet.scheduled (run_at, job_id) where run_at is not null;
 -- Finds the jobs that a breaker or a hold has postponed.
 create index scheduled_put_off on relet.scheduled (breaker, run_at) where breaker is not null;
+-- Counts each queue's postponed jobs, and finds the oldest. Its condition keeps other statements from choosing it.
+create index scheduled_held on relet.scheduled (queue, breaker, job_id) where breaker <> '';
 
 -- The jobs that wait for other jobs, for a keyed limit, or for their turn under an order key.
 create table relet.waiting (
@@ -135,7 +137,8 @@ create table relet.waiting (
     line_place bigint,                  -- The position at that gate, which sorts by priority and then by age.
     order_key text collate "C",
     order_place bigint,                 -- The position among the jobs of `order_key`.
-    resolve_from integer                -- The lowest `edge.place` that is still to be resolved. Null means all.
+    resolve_from integer,               -- The lowest `edge.place` that is still to be resolved. Null means all.
+    limit_since bigint                  -- When it reached its gate, if it had to wait for something else first.
 ) with (
     fillfactor = 80,
     autovacuum_vacuum_scale_factor = 0.02,
@@ -144,6 +147,13 @@ create table relet.waiting (
 );
 create index waiting_line on relet.waiting (limit_name, limit_key, line_place, job_id) where limit_name is not null;
 create index waiting_order on relet.waiting (order_key, order_place) where order_key is not null;
+-- Counts each queue's jobs by what holds them back, and finds the oldest. See `sql/held_jobs.sql`.
+-- Its condition keeps other statements from choosing it.
+create index waiting_held on relet.waiting (
+    queue,
+    (case when limit_name is null then '' when limit_key = '' then 's' || limit_name else 'k' || limit_name end),
+    (case when run_at > coalesce(limit_since, since) then run_at else coalesce(limit_since, since) end))
+where coalesce(limit_name, order_key) is not null;
 -- Finds the jobs that await dependency resolution.
 create index waiting_untold on relet.waiting (job_id) where told = 0;
 
@@ -273,7 +283,8 @@ create table relet.session (
     task_hashes bigint[],               -- The hashes of `tasks`. Null once the session has ended.
     outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
     gathering text,                     -- The sizes of the chunks that it is gathering, as a JSON object by task name.
-    retention text                      -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
+    retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
+    is_burst integer not null default 0 -- 1 if it exits when no job is left.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
@@ -707,7 +718,9 @@ create table relet.limit_rule (
     changed_by text not null,
     changed_at bigint not null,
     paused_until bigint,
-    pause_reason text
+    pause_reason text,
+    paused_at bigint,                   -- With `resumed_at`, the start and the end of the last pause.
+    resumed_at bigint
 ) with (fillfactor = 50);
 
 -- The counters of rate limits: the units started in one time bucket, which is a sixtieth of the window.
@@ -734,6 +747,7 @@ create table relet.gate (
     next_at bigint,                     -- When to check the waiting jobs again, unless a holder leaves earlier.
     pause_reason text,
     overtakes integer,                  -- The jobs admitted ahead of a lower priority, since that had its last turn.
+    paused_at bigint,                   -- When an operator last paused the key.
     primary key (limit_name, key)
 ) with (
     fillfactor = 50,

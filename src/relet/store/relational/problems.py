@@ -10,6 +10,7 @@ from relet.job.job import options_of
 from relet.job.newer_code import MAX_DELAY_US
 from relet.rules.limits.keyed_limits import FOREVER
 from relet.rules.monitoring.losses import Outcomes
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx, now_in
@@ -28,11 +29,13 @@ from relet.store.port.problems import (
     TaskActivity,
     Throughput,
     VersionedFlows,
+    WorkerExit,
 )
 from relet.store.port.rows import ScheduleRow
 from relet.store.schedules.reading import schedule_row_of, with_dormancy
 
 MAX_LOSING_TASKS = 50
+MAX_EXITS = 1_000
 MAX_LANES = 10
 LANE_SAMPLE = 1_000
 """How many jobs are examined at each end of a lane, which is the ready jobs of one queue and priority."""
@@ -129,6 +132,14 @@ class ProblemReading(StoreMethods):
 
     def queue_resumed_at(self, queue: str) -> int:
         return max((at for (at,) in self._read_rows("problem_queue_resumed", queue=queue)), default=0)
+
+    def limit_resumes_at(self, limit: str, long_us: int) -> int:
+        rows = self._read_rows("problem_limit_pause", rule=limit, long_us=long_us, until_at=FOREVER)
+        return max((at for (at,) in rows), default=0)
+
+    def last_exits(self) -> list[WorkerExit]:
+        rows = self._read_rows("problem_last_exits", task=json.dumps([webhook.TASK]), limit=MAX_EXITS)
+        return [WorkerExit(json.loads(queues), bool(is_burst), cause) for queues, is_burst, cause in rows]
 
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
         late: list[LateTask] = []

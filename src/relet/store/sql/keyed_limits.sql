@@ -134,9 +134,18 @@ order by w.line_place, w.job_id;
 select w.job_id from relet.waiting w where w.job_id = :job_id and w.limit_name is not null
 for update skip locked;
 
+-- name: new_limit_since
+-- The value of `limit_since` for a job that is put at a gate with the key `{id}`. The time that it has spent waiting for
+-- other jobs, for an order key (flag 4096) or for another key does not count as a wait for this limit.
+case when limit_key = {id} then limit_since
+     when limit_key is not null or flags & 4096 <> 0 or exists (select 1 from relet.edge e where e.child_id = job_id)
+     then relet.now_us() end
+
 -- name: gate_waiter_set
 -- Record which limit key a job waits for, and its position among that key's waiters.
-update relet.waiting set limit_name = :limit_name, limit_key = :key, line_place = :line_place where job_id = :job_id;
+update relet.waiting
+set limit_name = :limit_name, limit_key = :key, line_place = :line_place, limit_since = relet.new_limit_since(:key)
+where job_id = :job_id;
 
 -- name: gate_last_rank
 -- Return the rank of a key's last waiter, and the key's count of overtakes. Return nothing if no job waits.
@@ -185,14 +194,18 @@ where limit_name = :rule and exists (
     select 1 from relet.waiting w where w.limit_name = relet.gate.limit_name and w.limit_key = relet.gate.key);
 
 -- name: gate_pause_all
-update relet.limit_rule set paused_until = :until_at, pause_reason = :reason, changed_by = :by, changed_at = relet.now_us() where name = :rule;
+update relet.limit_rule
+set paused_until = :until_at, pause_reason = :reason, changed_by = :by, changed_at = relet.now_us(), resumed_at = :until_at,
+    paused_at = coalesce(case when paused_until > relet.now_us() then paused_at end, relet.now_us())
+where name = :rule;
 
 -- name: gate_pause
 -- Pause a key for an operator.
-insert into relet.gate (limit_name, key, paused_until, pause_reason, next_at)
-values (:limit_name, :key, :until_at, :reason, relet.now_us())
+insert into relet.gate (limit_name, key, paused_until, pause_reason, next_at, paused_at)
+values (:limit_name, :key, :until_at, :reason, relet.now_us(), relet.now_us())
 on conflict (limit_name, key) do update
-set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason, next_at = excluded.next_at;
+set paused_until = excluded.paused_until, pause_reason = excluded.pause_reason, next_at = excluded.next_at,
+    paused_at = excluded.paused_at;
 
 -- name: gate_lock_pause
 -- Lock a key, and return the end and the reason of its pause.
@@ -222,7 +235,8 @@ update relet.gate set paused_until = null, next_at = relet.now_us()
 where limit_name = :limit_name and key = :key and paused_until = :until_at and pause_reason is null;
 
 -- name: gate_resume_all
-update relet.limit_rule set paused_until = null, pause_reason = null, changed_by = :by, changed_at = relet.now_us()
+update relet.limit_rule
+set paused_until = null, pause_reason = null, changed_by = :by, changed_at = relet.now_us(), resumed_at = relet.now_us()
 where name = :rule and paused_until > relet.now_us();
 
 -- name: run_pause_limit

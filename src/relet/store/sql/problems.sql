@@ -56,11 +56,25 @@ where l.name = g.limit_name and l.origin <> ''
                   order by x.line_place limit 1)
 limit :limit;
 
+-- name: stuck_explained_pause
+-- Return the first waiting job of each key that an operator has paused with a reason but no end, alone or with its limit.
+select p.limit_name, w.job_id, case when p.paused_at > relet.held_since() then p.paused_at else relet.held_since() end
+from (select g.limit_name, g.key,
+             case when l.paused_until >= :until_at then coalesce(l.paused_at, l.changed_at) else g.paused_at end as paused_at
+      from (select limit_name, key, paused_until, pause_reason, paused_at from relet.gate limit :cap) g
+      cross join relet.limit_rule l
+      where l.name = g.limit_name
+        and (g.paused_until >= :until_at and g.pause_reason <> '' or l.paused_until >= :until_at and l.pause_reason <> '')) p
+cross join relet.waiting w
+where w.job_id = (select x.job_id from relet.waiting x where x.limit_name = p.limit_name and x.limit_key = p.key
+                  order by x.line_place limit 1)
+limit :limit;
+
 -- name: stuck_paused_customer
--- Return a postponed job of each customer who is paused with neither a reason nor an end (index scheduled_put_off).
+-- Return a postponed job of each customer who is paused without an end (index scheduled_put_off).
 select h.name, a.job_id, case when a.ended_at > h.created_at then a.ended_at else h.created_at end
 from relet.hold h cross join relet.scheduled s cross join relet.attempt a
-where h.rate = '' and h.reason = '' and h.until_at is null
+where h.rate = '' and h.until_at is null
   and s.job_id = (select x.job_id from relet.scheduled x where x.breaker = h.name order by x.run_at limit 1)
   and a.job_id = s.job_id and a.epoch = s.epoch
 limit :limit;
@@ -267,6 +281,22 @@ group by d.queue;
 -- Return when a queue's last long pause ended, also if maintenance has not cleared that pause yet.
 select coalesce(case when resume_at <= relet.now_us() then relet.long_pause_end() else resumed_at end, 0)
 from relet.queue where name = :queue;
+
+-- name: problem_limit_pause
+-- Return the end of the planned pause of a limit without keys, if that pause goes on or has lasted at least `:long_us`.
+-- A pause is planned if an operator gave it a reason or an end. The reason of an automatic pause is null.
+select case when l.paused_until > relet.now_us() then l.paused_until else l.resumed_at end from relet.limit_rule l
+where l.name = :rule and case when l.paused_until > relet.now_us() then l.paused_until < :until_at or l.pause_reason <> ''
+                              else l.resumed_at <= relet.now_us() and l.resumed_at - l.paused_at >= :long_us end
+union all
+select g.paused_until from relet.gate g
+where g.limit_name = :rule and g.key = '' and g.paused_until > relet.now_us()
+  and (g.pause_reason <> '' or g.pause_reason = '' and g.paused_until < :until_at);
+
+-- name: problem_last_exits
+-- Return the queues of the workers that have ended, the latest first, with whether each was a burst worker and why it ended.
+select s.queues, s.is_burst, s.end_cause from relet.session s
+where s.ended_at is not null and s.tasks <> :task order by s.ended_at desc, s.id desc limit :limit;
 
 -- name: problem_lanes
 -- Return the ranks of a queue's ready jobs, the lowest priority first (one primary key probe for each).

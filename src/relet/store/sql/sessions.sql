@@ -5,11 +5,11 @@
 -- `:session_id` is the worker's former session, if it has lost its lease.
 insert into relet.session (id, worker, host, pid, host_boot, lock_place, queues, tasks, offers, slots, tier, version, seat, seat_rank, standby,
                            started_at, renewed_at, lease_us, boot, lease_until, turned_at, routines, fingerprints, timeouts, loaded_at,
-                           outlasts_lease, retention)
+                           outlasts_lease, retention, is_burst)
 select :id, :worker, :host, :pid, :host_boot, :lock_place, :queues, :tasks, :offers, :slots, :tier, :version, :seat, :seat_rank, case when :seat = '' then 0 else 1 end,
        relet.now_us(), relet.now_us(), :lease_us, relet.boot(), relet.lease_clock() + :lease_us, relet.now_us(), :routines, :fingerprints,
        :timeouts, coalesce((select f.loaded_at from relet.session f where f.id = :session_id), relet.now_us()), :outlasts_lease,
-       :retention;
+       :retention, :is_burst;
 
 -- name: session_lives
 -- Record that the process of a session is still alive, although it has lost its lease. Ending the session then raises

@@ -86,6 +86,8 @@ create table relet_scheduled (
 create index relet_scheduled_due on relet_scheduled (run_at, job_id);
 -- Finds the jobs that a breaker or a hold has postponed.
 create index relet_scheduled_put_off on relet_scheduled (breaker, run_at) where breaker is not null;
+-- Counts each queue's postponed jobs, and finds the oldest. Its condition keeps other statements from choosing it.
+create index relet_scheduled_held on relet_scheduled (queue, breaker, job_id) where breaker <> '';
 
 -- The jobs that wait for other jobs, for a keyed limit, or for their turn under an order key.
 create table relet_waiting (
@@ -110,10 +112,20 @@ create table relet_waiting (
     line_place integer,                 -- The position at that gate, which sorts by priority and then by age.
     order_key text,
     order_place integer,                -- The position among the jobs of `order_key`.
-    resolve_from integer                -- The lowest `edge.place` that is still to be resolved. Null means all.
+    resolve_from integer,               -- The lowest `edge.place` that is still to be resolved. Null means all.
+    limit_since integer                 -- When it reached its gate, if it had to wait for something else first.
 ) without rowid, strict;
 create index relet_waiting_line on relet_waiting (limit_name, limit_key, line_place, job_id) where limit_name is not null;
 create index relet_waiting_order on relet_waiting (order_key, order_place) where order_key is not null;
+-- Counts each queue's jobs by what holds them back, and finds the oldest. See `sql/held_jobs.sql`.
+-- Its condition keeps other statements from choosing it.
+create index relet_waiting_held on relet_waiting (
+    queue,
+    (case when limit_name is null then '' when limit_key = '' then 's' || limit_name else 'k' || limit_name end),
+    (case when run_at > coalesce(limit_since, since) then run_at else coalesce(limit_since, since) end),
+    -- Without the columns of these expressions, SQLite would look up each row that it counts.
+    limit_name, limit_key, order_key, run_at, limit_since, since)
+where coalesce(limit_name, order_key) is not null;
 -- Finds the jobs that await dependency resolution.
 create index relet_waiting_untold on relet_waiting (job_id) where told = 0;
 
@@ -226,7 +238,8 @@ create table relet_session (
     loaded_at integer,                  -- The start of the process's first session.
     timeouts text,                      -- A JSON object by task name. Null for older workers.
     outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
-    retention text                      -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
+    retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
+    is_burst integer not null default 0 -- 1 if it exits when no job is left.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one
@@ -641,7 +654,9 @@ create table relet_limit_rule (
     changed_by text not null,
     changed_at integer not null,
     paused_until integer,
-    pause_reason text
+    pause_reason text,
+    paused_at integer,                  -- With `resumed_at`, the start and the end of the last pause.
+    resumed_at integer
 ) without rowid, strict;
 
 -- The counters of rate limits: the units started in one time bucket, which is a sixtieth of the window.
@@ -663,6 +678,7 @@ create table relet_gate (
     next_at integer,                    -- When to check the waiting jobs again, unless a holder leaves earlier.
     pause_reason text,
     overtakes integer,                  -- The jobs admitted ahead of a lower priority, since that had its last turn.
+    paused_at integer,                  -- When an operator last paused the key.
     primary key (limit_name, key)
 ) without rowid, strict;
 create index relet_gate_due on relet_gate (next_at) where next_at is not null;

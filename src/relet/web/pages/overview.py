@@ -66,7 +66,7 @@ def _load_health(request: PageRequest) -> PageData:
     workload = _load_workload(request)
     return {
         "problems": load_problems(request),
-        "summary": summary_sentence(workload),
+        "summary": summary_sentence(workload, request.call.store.now()),
         "has_workers": bool(workload.workers),
     }
 
@@ -99,8 +99,8 @@ def _load_queues(request: PageRequest) -> PageData:
     return {**table, "delayed": delayed_queues(request)}
 
 
-def summary_sentence(workload: Workload) -> str:
-    """Summarize the workers and their load in one sentence."""
+def summary_sentence(workload: Workload, now: int) -> str:
+    """Summarize the workers and their load, and the jobs that are held back."""
     live = _live_workers(workload)
     counts = _counts(workload)
     slots = sum(worker.slots for worker in live)
@@ -109,7 +109,16 @@ def summary_sentence(workload: Workload) -> str:
     if not any(counts[state] for state in ("ready", "running", "scheduled", "waiting")):
         return f"No job is waiting. {plural(len(live), 'worker')} with {plural(slots, 'slot')}, all idle."
     used = sum(min(worker.held, worker.slots) for worker in live)  # The jobs of a chunk share one slot.
-    return f"{plural(len(live), 'worker')}: {used:,} of {plural(slots, 'slot')} in use."
+    return f"{plural(len(live), 'worker')}: {used:,} of {plural(slots, 'slot')} in use.{_held_sentence(workload, now)}"
+
+
+def _held_sentence(workload: Workload, now: int) -> str:
+    groups = [held for queue in workload.queues for held in queue.held]
+    if not groups:
+        return ""
+    jobs = sum(held.jobs for held in groups)
+    count = f"{capped(jobs)} {'job is' if jobs == 1 else 'jobs are'}"
+    return f" {count} held back, the oldest for {ago(min(held.since for held in groups), now)}."
 
 
 def _live_workers(workload: Workload) -> list[WorkerInfo]:
