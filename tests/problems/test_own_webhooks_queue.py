@@ -77,6 +77,15 @@ def test_late_message_does_not_exceed_the_max_wait_of_own_jobs(shop: Shop):
     assert problems_of(shop, QUEUE) == []
 
 
+def test_forgotten_pause_that_holds_only_messages_is_reported(shop: Shop):
+    record_runs(shop.store, 1, queue=QUEUE, task="work")
+    shop.start_sender()
+    shop.app.queues[QUEUE].pause()
+    send_message(shop)
+    shop.advance(HOUR)
+    assert [severity for severity, _ in problems_of(shop, QUEUE)] == ["critical"]
+
+
 def test_sender_does_not_hide_an_outage_of_the_queue(shop: Shop):
     shop.start_sender()
     shop.stop_worker()

@@ -108,6 +108,8 @@ class Snapshot(msgspec.Struct, dict=True):
         def own_part(queue: QueueInfo) -> QueueInfo:
             if queue.name != webhook.QUEUE or self.webhook_queue.deliveries is None:
                 return queue
+            if queue.paused_at and own is None:  # A forgotten pause is worth reporting for the deliveries alone.
+                return queue
             return replace(queue, ready=own.jobs if own else 0, oldest_ready_at=own and from_at(own.oldest_at))
 
         return replace(
