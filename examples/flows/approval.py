@@ -20,6 +20,7 @@ def claim(flow: Flow, number: int, employee: str, cents: int) -> str:
     for approver in ("manager", "director"):
         scope = flow.under(approver)  # The scope lets each iteration reuse the same step names.
         scope.step(notify.call(approver, f"Please decide on expense {number} of {employee}."))
+        flow.publish("status", f"waiting for the {approver}")  # The employee's page calls job.read("status", str).
         if decision := scope.wait_for(f"expense:{number}", Decision, timeout="3d"):
             break
     else:
@@ -27,6 +28,7 @@ def claim(flow: Flow, number: int, employee: str, cents: int) -> str:
     if decision.approved:
         flow.step(reimburse.call(cents), retry=20)
     outcome = "approved" if decision.approved else "declined"
+    flow.publish("status", outcome)
     flow.step(notify.call(employee, f"Expense {number} was {outcome}. {decision.comment}"))
     return outcome
 

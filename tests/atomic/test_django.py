@@ -7,7 +7,7 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.db import connection, transaction
 
-from relet import Context
+from relet import Context, current
 from relet.errors import UsageError
 from tests.atomic.orms import DjangoShop, django_settings
 from tests.atomic.test_sqlalchemy import GUIDE
@@ -246,3 +246,23 @@ def test_data_migration_enqueues_before_and_after_the_outbox_exists(app, databas
         assert db.execute("select name from relet_event").fetchall() == [("migrated",)]
     with closing(DjangoShop(app, database_url, creates_tables=False)) as shop:
         assert (len(shop.jobs("backfill")), shop.count("jobs_outbox")) == (1, 2)
+
+
+def test_checkpoint_is_refused_until_django_has_committed(site, app, t):
+    @app.task(retry=1)
+    def load(ctx: Context) -> None:
+        with transaction.atomic():
+            site.write("row")
+            with pytest.raises(UsageError, match=r"Django's database 'default'.*after the commit"):
+                ctx.checkpoint("too early")
+            transaction.on_commit(partial(ctx.checkpoint, "committed"))
+
+    @site.task(retry=1)
+    def pay() -> None:
+        current().checkpoint(1)
+
+    loaded, paid = load.enqueue(), pay.enqueue()
+    t.run_until_idle()
+
+    assert (loaded.state, [each.value for each in loaded.values]) == ("succeeded", ["committed"])
+    assert "cannot be used in an atomic task" in paid.info().error

@@ -54,6 +54,16 @@ def test_unanswered_expense_approval_escalates_to_the_director_and_finally_times
         t.run_until_idle()
         assert (job.result(0), gateway.balance()) == outcome
         assert [line.fields["to"] for line in job.logs] == notified
+        assert job.read("status", str) == outcome[0]
+
+
+def test_expense_publishes_for_whom_it_is_waiting():
+    with relet_test(approval.app) as t:
+        job = approval.claim.enqueue(7, "me", 50)
+        t.run_until_idle()
+        assert job.read("status", str) == "waiting for the manager"
+        t.play("4d")
+        assert job.read("status", str) == "waiting for the director"
 
 
 @pytest.mark.parametrize("count", [0, 12])

@@ -51,12 +51,14 @@ ALTERNATIVES = {
     "app": {
         "jobs.enqueue": "task.enqueue",
         "jobs.show": "job.info, job.history, job.logs",
+        "jobs.read": "job.read",
         "jobs.search": "app.jobs.list(text=…)",
         "tasks.list": "app.tasks",
         "cluster.health": "app.cluster_health, which also answers without a store",
         "status.whoami": "app._audit_user",
     },
     "cli": {
+        "jobs.read": "relet jobs show",
         "jobs.search": "relet jobs ls --text",
         "queues.show": "relet queues limit, without a limit",
         "health.doctor": "relet doctor, which also answers without a store",

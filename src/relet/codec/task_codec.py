@@ -150,6 +150,21 @@ class Codec:
         stored = payload_signature(signature, skip_first, {*leave_out, *injected})
         return cls(name, stored, _result_hint(result), max_bytes, injected)
 
+    @classmethod
+    def for_result(cls, hint: Any, *, task: str, max_bytes: int = MAX_BYTES) -> Codec:
+        """Build the codec of a function that has no parameters and returns `hint`. Raises `DefinitionError`."""
+
+        def returns() -> None: ...
+
+        returns.__annotations__ = {} if hint is inspect.Signature.empty else {"return": hint}
+        return cls.for_function(returns, task=task, max_bytes=max_bytes)
+
+    def describing(self, subject: str) -> Codec:
+        """Return a copy of the codec whose error messages call the result `subject`."""
+        other = copy(self)
+        other._result_label = subject
+        return other
+
     def renamed(self, task: str) -> Codec:
         """Return a copy of the codec that uses the name `task` in its error messages."""
         other = copy(self)

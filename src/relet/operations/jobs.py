@@ -15,8 +15,10 @@ from relet.errors import Refused, UsageError
 from relet.formats.duration import to_us
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none
+from relet.formats.redact import HIDDEN, is_secret_name
 from relet.formats.suggest import find_task
 from relet.job.state import State
+from relet.job.steps import PUBLISHED_NAME, checked_name
 from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher, possible_states
@@ -33,15 +35,18 @@ from relet.operations.selection import (
     select_jobs,
 )
 from relet.records.formatting import parse_point_in_time
-from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
+from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry, ValueInfo
+from relet.records.output import WholeValue
 from relet.records.record import Record
 from relet.runtime.clock import SECOND
+from relet.store.port.flows import ValueKey, ValueRow
 from relet.store.port.page import next_id
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Store
 
 SCAN_TIME_LIMIT_US = SECOND
 LOG_LINES = 500
+MAX_VALUES = 100
 
 
 CANCEL = StateRule(
@@ -131,11 +136,13 @@ class ShownJob(Record, frozen=True):
     attempts: list[AttemptInfo]
     logs: list[LogEntry]
     usage: list[UsageEntry]
+    values: list[ValueInfo] = msgspec.field(default_factory=list[ValueInfo])
+    """The newest 100 of the job's published values and checkpoints."""
 
 
 @query("jobs.show", "/jobs/{id}")
 def show(call: Invocation, params: ShowJob) -> ShownJob:
-    """Show one job with its attempts, log lines and usage."""
+    """Show one job with its attempts, log lines, usage, published values and checkpoints."""
     row = require_job(call.store, params.id)
     insights = call.store.insights
     return ShownJob(
@@ -145,7 +152,40 @@ def show(call: Invocation, params: ShowJob) -> ShownJob:
         attempts=[AttemptInfo.of(attempt) for attempt in insights.attempts(row.id)],
         logs=[LogEntry.of(line) for line in insights.logs(row.id, (0, -1), params.logs)],
         usage=[UsageEntry.of(usage) for usage in insights.usage(row.id)],
+        values=[_shown_value(value) for value in insights.newest_values(row.id, MAX_VALUES)],
     )
+
+
+def _shown_value(row: ValueRow) -> ValueInfo:
+    """Build a value's record. A name such as "api_token" hides the value, as it would hide a field of a result."""
+    info = ValueInfo.of(row)
+    return replace(info, value=HIDDEN) if row.name == PUBLISHED_NAME and is_secret_name(row.key) else info
+
+
+class ReadValue(OneJob):
+    """The id of a flow, and the name of a value that it publishes."""
+
+    name: str
+
+
+class PublishedValue(Record, frozen=True):
+    """The latest value that a flow has published under a name."""
+
+    value: WholeValue
+    published_at: datetime | None
+    """Null if the flow has not published this value."""
+    state: State
+    """The flow's state. Once it has ended, a missing value will not come."""
+
+
+@query("jobs.read", "/jobs/{id}/values/{name}")
+def read(call: Invocation, params: ReadValue) -> PublishedValue:
+    """Read a value that a flow has published. Secrets in it are hidden, as in a result."""
+    job = require_job(call.store, params.id)
+    key = ValueKey(job.id, PUBLISHED_NAME, checked_name(params.name, "The name of a value"))
+    for info in map(_shown_value, call.store.insights.values([key])):
+        return PublishedValue(info.value, info.saved_at, job.state)
+    return PublishedValue(None, None, job.state)
 
 
 class EnqueueJob(Input):

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from relet.records.jobs import LineInfo as LineInfo
     from relet.records.jobs import LogEntry as LogEntry
     from relet.records.jobs import UsageEntry as UsageEntry
+    from relet.records.jobs import ValueInfo as ValueInfo
     from relet.records.jobs import WhyJob as WhyJob
     from relet.records.limits import KeyInfo as KeyInfo
     from relet.records.limits import LimitInfo as LimitInfo
@@ -74,6 +75,7 @@ _NAMES_BY_MODULE = {
         "LineInfo",
         "LogEntry",
         "UsageEntry",
+        "ValueInfo",
         "WhyJob",
     ),
     "admin": ("BulkAction", "BulkJob", "BulkPreview", "CustomerInfo", "HoldInfo", "SavedView", "TaskStats"),

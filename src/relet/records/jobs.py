@@ -16,11 +16,12 @@ from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
 from relet.job.requirements import is_internal
 from relet.job.state import State
-from relet.job.steps import FOREVER_US
+from relet.job.steps import FOREVER_US, PUBLISHED_NAME
 from relet.records.output import Amount, Data, RedactedText, Tags, Value
 from relet.records.record import Record, decode_object, decode_string_list, decode_value
 from relet.runtime.clock import SECOND
 from relet.store.port.dependencies import BatchRow, EdgeRow
+from relet.store.port.flows import ValueRow
 from relet.store.port.order import LineRow
 from relet.store.port.rows import AttemptRow, JobRow
 from relet.store.port.values import JobUsage, LogLine
@@ -100,6 +101,23 @@ class JobInfo(Record, frozen=True):
             order=options.get("order"),
             external_id=options.get("external_id"),
         )
+
+
+class ValueInfo(Record, frozen=True):
+    """A value that a flow has published, or the checkpoint of a job or a step."""
+
+    kind: str
+    """Either "published" or "checkpoint"."""
+    name: RedactedText
+    """The name of a published value, or of the step that has saved a checkpoint. Empty for a job's own checkpoint."""
+    value: Value
+    saved_at: datetime
+
+    @classmethod
+    def of(cls, row: ValueRow) -> ValueInfo:
+        """Build the record from a store row."""
+        kind, name = ("published", row.key) if row.name == PUBLISHED_NAME else ("checkpoint", row.step or "")
+        return cls._from(row, kind=kind, name=name, value=decode_value(row.value))
 
 
 class BondInfo(Record, frozen=True):

@@ -30,6 +30,8 @@ else:
     Data = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 Value = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
 """A JSON value of any type, such as a result. It is redacted on output."""
+WholeValue = Annotated[Any, msgspec.Meta(extra={_HIDES: "secrets"})]
+"""A JSON value for a program to read. It is redacted on output, but never truncated."""
 Tags = Annotated[dict[str, str], msgspec.Meta(extra={_HIDES: "data"})]
 """String values by name, such as a job's tags. They are redacted on output."""
 Amount = Annotated[Decimal, msgspec.Meta(extra={_HIDES: "exponent"})]
@@ -71,6 +73,8 @@ def _redactor_for_type(kind: inspect.Type) -> Redactor | None:
             return redact
         case inspect.Metadata(extra={"hides": "data"}):
             return redact_data
+        case inspect.Metadata(extra={"hides": "secrets"}):
+            return redact_value
         case inspect.Metadata(extra={"hides": "exponent"}):
             return _without_exponent
         case inspect.Metadata():

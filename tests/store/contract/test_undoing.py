@@ -7,8 +7,10 @@ import msgspec
 import pytest
 
 from relet.job.job import After, Options
+from relet.job.steps import CHECKPOINT_NAME, StepKind, StepRow
 from relet.store.db.backup_rows import COLUMNS
 from relet.store.port.admin import BulkItem, DeadLetterFacts
+from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage, LogLine
 from tests.store.beds import Bed
@@ -29,7 +31,7 @@ def rows(bed: Bed) -> list[object]:
 
 
 def finished_parent_and_child(store: Store) -> list[bytes]:
-    """Create a succeeded parent and a dead child that has a log line and usage. Return both ids."""
+    """Create a succeeded parent and a dead child that has a log line, usage and a checkpoint. Return both ids."""
     parent = put_new(store, args=ARGS, needs=("gpu=a",))
     child, worker = put_new(store, args=ARGS, after=(After(parent),)), Worker(store, offers=("gpu=a",))
     worker.end(worker.take(), result="7")
@@ -38,6 +40,8 @@ def finished_parent_and_child(store: Store) -> list[bytes]:
         [], [LogLine(child, 1, 1, 5, "info", "é", "{}")], [JobUsage(child, 1, 1, "cost", "2", "USD", "{}")]
     )
     worker.turn(updates=updates)
+    checkpoint = StepRow(child, 0, CHECKPOINT_NAME, "key", 0, StepKind.NOW, value="500")
+    store.record_steps(worker.id, [StepRecord(claim.epoch, checkpoint, WriteMode.VALUE)])
     worker.bury(claim)
     store.resolve_dead(child, True, "ann", "known")
     return [parent, child]

@@ -24,7 +24,7 @@ from relet.operations.operation import Operation
 from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago, clock, plural
-from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo, UsageEntry
+from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo, UsageEntry, ValueInfo
 from relet.records.output import compact, to_output
 from relet.rules.costs.costs import spent_text, sum_by_unit, unit_of
 
@@ -163,9 +163,15 @@ def _detail_lines(out: Output, details: jobs.ShownJob, now: int) -> Iterator[str
     yield from out.key_values([*_detail_fields(job, now), ("cost", _spent(usage))])
     yield from out.section("after", dependency_lines(details.parents))
     yield from out.section("before", dependency_lines(details.children))
+    yield from out.section("values", [_value_line(value, now) for value in details.values])
     yield from out.section("attempts", _attempt_lines(details.attempts, usage))
     yield from out.section("log", [f"{line.level:<7} {line.message}" for line in details.logs])
     yield from out.section("usage", [f"{use.kind} {use.amount:f} {use.unit}" for use in usage])
+
+
+def _value_line(info: ValueInfo, now: int) -> str:
+    name = info.name if info.kind == "published" else f"checkpoint{info.name and ' of '}{info.name}"
+    return f"{name} = {compact(to_output(info)['value'])} ({ago(info.saved_at, now)} ago)"
 
 
 def _detail_fields(job: JobInfo, now: int) -> list[tuple[str, object]]:

@@ -24,6 +24,7 @@ from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
+from relet.work.runs import checkpoints
 
 
 def require_failed_job(store: Store, job_id: str) -> JobRow:
@@ -83,7 +84,7 @@ def _stored_arguments(app: App, task: AnyTask, row: JobRow) -> str:
 
 
 class _StoredJobBackend(RecordingBackend):
-    """Gives the call the job's `ctx.parents`."""
+    """Gives the call the job's `ctx.parents`, and the checkpoint from which a retry would continue."""
 
     def __init__(self, app: App, job_id: bytes) -> None:
         super().__init__(app.clock)
@@ -92,3 +93,6 @@ class _StoredJobBackend(RecordingBackend):
 
     def parents(self) -> list[ParentResult]:
         return self._app._parent_results(self._job_id)
+
+    def load_checkpoint(self, key: str) -> str | None:
+        return super().load_checkpoint(key) or checkpoints.load(self._app, self._job_id, key)

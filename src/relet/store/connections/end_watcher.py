@@ -1,4 +1,4 @@
-"""Notice when jobs or batches finish, for all callers in this process that are waiting for a result.
+"""Notice when jobs or batches finish, or a flow publishes a value, for all callers in this process that wait for it.
 
 One thread polls for all of them with one cheap query.
 """
@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from threading import Condition, Lock, Thread
+from typing import NamedTuple
 
 from relet.runtime.clock import MS, SECOND, Clock
 
@@ -22,6 +23,13 @@ INTERVAL_PER_WAIT_US = 50
 For example, with 1,000 callers the store is polled at most every 50 ms. Otherwise, polling for thousands of callers
 would tie up the connection.
 """
+
+
+class Awaited(NamedTuple):
+    """The id of a job or batch. With the name of a `value`, the wait also ends when the job has published that."""
+
+    id: bytes
+    value: str = ""
 
 
 def poll_interval_us(waited_us: int) -> int:
@@ -37,23 +45,23 @@ class EndWatcher:
     errors.
     """
 
-    def __init__(self, find_ended: Callable[[Sequence[bytes]], Collection[bytes]], clock: Clock) -> None:
+    def __init__(self, find_ended: Callable[[Sequence[Awaited]], Collection[Awaited]], clock: Clock) -> None:
         self._find_ended = find_ended
         self._clock = clock
-        self._waits: dict[Future[None], tuple[bytes, int]] = {}
-        """For each caller, the id of the job or batch that it waits for, and the time at which it began to wait."""
+        self._waits: dict[Future[None], tuple[Awaited, int]] = {}
+        """For each caller, what it waits for, and the time at which it began to wait."""
         self._changed = Condition()
         self._polling = Lock()
         self._is_running = False
         self._poll_at = 0
 
     @contextmanager
-    def watch(self, awaited_id: bytes, waited_us: int) -> Generator[Future[None]]:
+    def watch(self, awaited: Awaited, waited_us: int) -> Generator[Future[None]]:
         """Yield a future that completes if the job or batch ends, or is deleted, while the block runs."""
         ended = Future[None]()
         ended.set_running_or_notify_cancel()
         try:
-            self._add(ended, awaited_id, waited_us)
+            self._add(ended, awaited, waited_us)
             yield ended
         finally:
             with self._changed:
@@ -69,10 +77,10 @@ class EndWatcher:
         if self._polling.acquire(timeout=timeout):
             self._polling.release()
 
-    def _add(self, ended: Future[None], awaited_id: bytes, waited_us: int) -> None:
+    def _add(self, ended: Future[None], awaited: Awaited, waited_us: int) -> None:
         with self._changed:
             now = self._clock.steady()
-            self._waits[ended] = awaited_id, now - waited_us
+            self._waits[ended] = awaited, now - waited_us
             poll_at = now + self._interval_us(waited_us)
             if not self._is_running or poll_at < self._poll_at:
                 self._poll_at = poll_at
@@ -110,8 +118,8 @@ class EndWatcher:
     def _poll(self) -> None:
         with self._polling:
             waits = self._waits.copy()
-            ended_ids = self._find_ended(list({awaited_id for awaited_id, _ in waits.values()})) if waits else ()
+            over = self._find_ended(list({awaited for awaited, _ in waits.values()})) if waits else ()
         with self._changed:
-            for ended, (awaited_id, _) in waits.items():
-                if awaited_id in ended_ids and self._waits.pop(ended, None):
+            for ended, (awaited, _) in waits.items():
+                if awaited in over and self._waits.pop(ended, None):
                     ended.set_result(None)

@@ -11,6 +11,7 @@ COLUMNS = {
     "log_line": "job_id epoch n at level message fields",
     "usage": "job_id epoch n at kind amount unit details",
     "edge": "child_id parent_id place need hold outcome",
+    "step": "job_id round name key seq kind state started_at tries doubt pending error_kind error stack generation value",
 }
 """The columns that a job's backup contains, by table, starting with the job id.
 
@@ -35,6 +36,7 @@ def backup_statements() -> dict[str, str]:
         statements[f"restore_{table}"] = (
             f"insert into relet.{table} ({column_list}) values ({values}) on conflict do nothing"
         )
+    statements["backup_step"] += " and round = relet.value_round()"  # A flow's records have no backup.
     statements["restore_job"] += " returning id"
     statements["restore_batch"] += " returning id"
     return statements

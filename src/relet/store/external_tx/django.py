@@ -112,6 +112,14 @@ def open_atomic_block() -> str | None:
     return None
 
 
+def uncommitted_database() -> str | None:
+    """Like `open_atomic_block`, but also find a database to which this thread has written with autocommit off."""
+    if (alias := open_atomic_block()) is not None or not has_django():
+        return alias
+    manual = (each for each in _used_connections() if each.connection and not (each.autocommit or each.in_atomic_block))
+    return next((wrapper.alias for wrapper in manual if _has_written(wrapper)), None)
+
+
 class OrmConnections:
     """Lets an async enqueue confirm quickly that no Django transaction is open.
 

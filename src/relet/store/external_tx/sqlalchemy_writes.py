@@ -59,6 +59,13 @@ def watch_engines_of(session: Session) -> None:
     vars(session)[_IS_GIVEN] = True
 
 
+def watch_session(session: Session) -> None:
+    """Let `has_uncommitted_rows` see all later statements of one session, without listening to all sessions."""
+    add_listener(session, "after_begin", _on_session_begin)
+    add_listener(session, "after_transaction_end", _on_session_end)
+    watch_engines_of(session)
+
+
 def are_writes_known(session: Session) -> bool:
     """Return whether `has_uncommitted_rows` sees all statements of the session's transaction."""
     return has_listener(session, "after_begin", _on_session_begin) and all(

@@ -11,8 +11,10 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from relet.codec import stored_value
 from relet.errors import Refused, UniqueConflict
 from relet.formats.duration import MAX_US
+from relet.formats.envelope import PREFIX
 from relet.formats.redact import redact
 from relet.formats.textsafe import storable
 from relet.job.job import Flag, encode_options, options_of
@@ -91,6 +93,7 @@ class DeadLetterMethods(StoreMethods):
                 stored = (
                     args if tx.cipher is None else tx.cipher.encrypt_arguments(args, options_of(letters[0].options))
                 )
+                _erase_outdated_checkpoint(tx, job_id, args)
                 run_script(tx, set_arguments({job_id: stored}))
                 letters = [letters[0]._replace(options=with_changes(letters[0].options, {"fingerprint": None}))]
             _requeue(tx, letters, unique_flags, f"{by} with other arguments" if args is not None else by, dependents)
@@ -198,6 +201,14 @@ def _restart_waiting_flow(tx: Tx, job_id: bytes, step: str, by: str) -> list[Ste
     tx.run("flow_restart_log", job_id=job_id, message=storable(f"retried by {by}, from the step {rows[0].label}"))
     tx.many("flow_wake", [{"job_id": job_id}])
     return rows
+
+
+def _erase_outdated_checkpoint(tx: Tx, job_id: bytes, new_args: str) -> None:
+    """Delete the values of a job whose arguments are about to change, because they describe other work."""
+    ((_, stored, _, _),) = tx.each("stored_arguments", [{"job_id": job_id}])
+    old_args = stored if tx.cipher is None else tx.cipher.keys.decrypt(stored)
+    if old_args.startswith(PREFIX) or stored_value(old_args) != stored_value(new_args):
+        tx.run("value_erase_all", job_id=job_id)
 
 
 def _leaves_line(job_id: bytes) -> Moved:

@@ -276,11 +276,12 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     edges = len(positions)
     loosened = holder.may_be_skipped and not edges and (yield from _relax_parents(job, holder))
     decrypt = job.decrypt or str
-    # A job whose arguments are replaced does different work, so its counts of attempts and releases are reset.
+    # A job whose arguments are replaced does different work, so it loses its attempts, releases and checkpoint.
     has_new_args = decrypt(args) != decrypt(holder.args)
     attempt = 0 if has_new_args else holder.attempt
     if has_new_args and holder.epoch:
         yield SqlStep(f"reset_releases_{holder.state}", [holder_params])
+        yield SqlStep("value_erase_all", [holder_params])
     admission_changed = (options.gates, options.fair) != (holder.options.gates, holder.options.fair)
     leaves_hold = yield from _leaves_customer_hold(holder, decrypt(args), options)
     if edges or loosened or admission_changed or leaves_hold or (flags, attempt) != (holder.flags, holder.attempt):

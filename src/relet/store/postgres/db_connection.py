@@ -55,7 +55,7 @@ _TYPES = {
     **dict.fromkeys(("failures", "proved", "trips", "status", "revision"), "int8"),
     **dict.fromkeys(("ready", "running", "scheduled", "waiting", "healthy", "failing"), "int8"),
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
-    **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect", "undo_jobs"), "int8"),
+    **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect", "generation", "undo_jobs"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
     **dict.fromkeys(("event_mark", "event_tx", "admit", "open", "abandoned", "counts_calls", "is_burst"), "int8"),
     "percent": "float8",

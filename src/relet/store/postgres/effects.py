@@ -24,6 +24,7 @@ from relet.store.postgres.connection import (
     DEADLINE_US,
     LOST_HOST_SETTINGS,
     RELET_SETTINGS,
+    STATEMENT_MS,
     USE_DEFAULT_SETTINGS,
     USE_RELET_SETTINGS,
 )
@@ -37,6 +38,10 @@ from relet.store.postgres.wire import applying
 USER_STATEMENT_DEADLINE_US = 24 * 3600 * SECOND
 _BEFORE_OUTCOME = applying(b"relet_before_outcome", RELET_SETTINGS | LOST_HOST_SETTINGS)
 """The outcome locks the worker's session, which must be free before any other worker can take over its jobs."""
+AFTER_CHECKPOINT = applying(
+    b"relet_after_checkpoint", {"idle_in_transaction_session_timeout": str(STATEMENT_MS)} | LOST_HOST_SETTINGS
+)
+"""A checkpoint takes the same lock, but the user's statements may follow it."""
 
 
 class PostgresEffects(RelationalEffects):

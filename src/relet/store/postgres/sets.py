@@ -38,7 +38,7 @@ SET_STATEMENTS = frozenset(
         *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
         *("late_claim", "late_keep_place", "counted_claim", "gate_blocks", "inbox_content"),
         *("adapter_fields", "adapter_key_exists", "jobs_by_external_id", "audit_corrections_of", "audit_request"),
-        *("adapter_values", "adapter_value_put"),
+        *("adapter_values", "adapter_value_put", "value_one"),
         *backup_statements(),
     )
 )

@@ -32,6 +32,7 @@ from relet.store.jobs.turn import lock_claims, write_job_updates
 from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
+from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.insights import Insights
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.notifier import Notifier
@@ -51,7 +52,7 @@ from relet.store.port.values import (
 )
 from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
-from relet.store.postgres.effects import PostgresEffects
+from relet.store.postgres.effects import AFTER_CHECKPOINT, PostgresEffects
 from relet.store.postgres.enqueue import (
     KeyNotTaken,
     SharedQueue,
@@ -206,6 +207,18 @@ class PostgresStore(RelationalStore):
         if mark is not None and not mark.is_first and (pid := end_earlier_runs(self._db, mark)):
             self.report_blocked_run(BlockedRun(mark.job_id, mark.epoch, Blocker.STORE, pid))
         return PostgresEffects(self._db, session_id, self, mark)
+
+    def record_steps(
+        self,
+        session_id: bytes,
+        records: Sequence[StepRecord],
+        jobs: Sequence[NewJob] = (),
+        batches: Sequence[NewBatch] = (),
+    ) -> list[Recorded]:
+        if records[0].writing is WriteMode.VALUE and self._db.in_long_transaction:
+            with self._db.without_savepoint() as tx:
+                tx.execute(*AFTER_CHECKPOINT)
+        return super().record_steps(session_id, records, jobs, batches)
 
     def mark_as_spare(self) -> None:
         self._db.is_spare = True

@@ -1,4 +1,4 @@
-"""Serve the full text of arguments, results and stack traces that are too long for their page. Secrets are redacted."""
+"""Serve the full text of arguments, results, values and stack traces that are too long for a page, without secrets."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME
 from relet.operations.selection import require_job
 from relet.operations.visitor import Visitor
+from relet.records.output import compact, to_output
 from relet.web.pages.layout import Layout
 from relet.web.pages.page import PageRequest
 from relet.web.paths import decode_path_params
@@ -40,6 +41,12 @@ def result(request: PageRequest) -> str:
     return "" if stored is None else redact_json(stored)
 
 
+def value(request: PageRequest) -> str:
+    """Return the whole of a value that a flow has published."""
+    published = request.read("jobs.read", id=request.path_params["id"], name=request.path_params["name"])
+    return compact(to_output(published)["value"])
+
+
 def stack(request: PageRequest) -> str:
     """Return the error and stack trace of one attempt."""
     job = require_job(request.call.store, request.path_params["id"])
@@ -52,6 +59,7 @@ def stack(request: PageRequest) -> str:
 TEXTS: tuple[tuple[str, tuple[str, TextLoader]], ...] = (
     ("/jobs/{id}/args", ("jobs.show", arguments)),
     ("/jobs/{id}/result", ("jobs.show", result)),
+    ("/jobs/{id}/values/{name}", ("jobs.read", value)),
     ("/jobs/{id}/attempts/{claim}", ("jobs.show", stack)),
 )
 """The routes for the full texts, each as (URL path, (name of the required permission, function that loads it))."""

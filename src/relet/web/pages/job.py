@@ -262,6 +262,6 @@ PAGES = (
             "chunk": _load_chunk,
         },
         parent="jobs",
-        live=("facts", "history", "logs", "attempts"),
+        live=("facts", "saved", "history", "logs", "attempts"),
     ),
 )

@@ -24,6 +24,11 @@ _SESSION_CLEANUP = Integration(
     requires="SQLAlchemy 1.4 or newer",
     uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy_sessions:SessionTracker"),
 )
+_SESSION_WRITES = Integration(
+    "refuse a checkpoint inside the transaction of a SQLAlchemy session",
+    requires="SQLAlchemy 2.0 or newer",
+    uses=("sqlalchemy.orm:SessionTransactionOrigin", "relet.store.external_tx.sqlalchemy_writes:watch_session"),
+)
 
 
 class RunLibraries:
@@ -101,6 +106,36 @@ def session_cleanup() -> SessionTracker | nullcontext[None]:
 
     protect_async_engines()  # The application may have imported SQLAlchemy after the worker's start.
     return SessionTracker()
+
+
+def watch_session_writes() -> None:
+    """Let `has_uncommitted_session` see the running job's later statements. It always sees what the ORM flushes."""
+    if (tracker := _tracker_of_writes()) is not None:
+        from relet.store.external_tx.sqlalchemy_writes import watch_session
+
+        tracker.on_begin = watch_session
+
+
+def has_uncommitted_session() -> bool:
+    """Return whether the running job is inside a session's `begin()`, or has written through one without a commit."""
+    if (tracker := _tracker_of_writes()) is None:
+        return False
+    from relet.store.external_tx.sqlalchemy_sessions import is_autobegun
+    from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows
+
+    return any(
+        began.wrote or not is_autobegun(session) or has_uncommitted_rows(session)
+        for session, began in list(tracker.open.items())
+        if session.in_transaction()
+    )
+
+
+def _tracker_of_writes() -> SessionTracker | None:
+    if not (has_sqlalchemy() and _SESSION_WRITES.fits()):
+        return None
+    from relet.work.cleanup.sqlalchemy_sessions import current_tracker
+
+    return current_tracker()
 
 
 def clean_django_connections() -> Generator[None]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Callable
 from contextvars import ContextVar, Token
 from threading import get_ident
 from typing import Any, NamedTuple, Self
@@ -37,10 +38,12 @@ class SessionTracker:
     Transactions that were open before the run, such as a caller's or a test's, are not touched.
     """
 
-    __slots__ = ("_token", "open")
+    __slots__ = ("_token", "on_begin", "open")
 
     def __init__(self) -> None:
         self.open: WeakKeyDictionary[Session, OpenTransaction] = WeakKeyDictionary()
+        self.on_begin: Callable[[Session], None] | None = None
+        """Called with each session that begins a transaction."""
 
     def __enter__(self) -> Self:
         _listen()
@@ -81,6 +84,10 @@ class SessionTracker:
 _TRACKER: ContextVar[SessionTracker | None] = ContextVar("relet_sqlalchemy", default=None)
 
 
+def current_tracker() -> SessionTracker | None:
+    return _TRACKER.get()
+
+
 def _listen() -> None:
     """Register the event listeners for all sessions. Safe to call more than once."""
     if not event.contains(Session, "after_transaction_create", _on_begin):
@@ -93,6 +100,8 @@ def _on_begin(session: Session, transaction: SessionTransaction) -> None:
     begun = _TRACKER.get()
     if begun is not None and transaction.parent is None:
         begun.open[session] = OpenTransaction(id(transaction), get_ident())
+        if begun.on_begin is not None:
+            begun.on_begin(session)
 
 
 def _on_end(session: Session, transaction: SessionTransaction) -> None:

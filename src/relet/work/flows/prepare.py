@@ -65,6 +65,8 @@ class StepWork(msgspec.Struct, frozen=True):
     For example, a refund needs the result of the charge. If the charge timed out, that result is unknown. Relet then
     repeats the charge with the same key to get the result, without charging twice.
     """
+    repeats_job_id: bytes | None = None
+    """The flow or child job that first ran such a repeated step. The repeat continues from that job's checkpoint."""
 
 
 class StepFactory:
@@ -217,10 +219,7 @@ class StepFactory:
         return self._events[key]
 
     def _codec(self, name: str, hint: Any) -> Codec:
-        def returns() -> None: ...
-
-        returns.__annotations__ = {} if hint is inspect.Signature.empty else {"return": hint}
-        return Codec.for_function(returns, task=name, max_bytes=self.app._max_payload_bytes)
+        return Codec.for_result(hint, task=name, max_bytes=self.app._max_payload_bytes)
 
 
 def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:

@@ -235,7 +235,8 @@ class Undo:
             if unknown := unknown_in_arguments(task._codec, arguments):
                 await wait_for_newer_code(self._flow, f"{unknown} of {row.label}")
             raise
-        work = replace(self._flow.step_factory.work_for_call(call), idempotency_key=key)
+        work = self._flow.step_factory.work_for_call(call)
+        work = replace(work, idempotency_key=key, repeats_job_id=row.child_id or row.job_id)
         repeated = await self._step(work, "repeat", row.label)
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
             self._failed.append(repeated)

@@ -392,7 +392,7 @@ class Run(RunContextBackend):
 
     def _is_store_outage(self, error: BaseException) -> bool:
         """Return True if the task failed with this error because the store became unavailable during its
-        `ctx.transaction()`.
+        `ctx.transaction()` or `ctx.checkpoint()`.
         """
         if self._lost_with(error):
             return True

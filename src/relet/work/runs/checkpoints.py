@@ -1,0 +1,72 @@
+"""Save and load the checkpoints of jobs and steps, and refuse one that could outlive the writes that it reports."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from relet.codec import encode_value
+from relet.errors import LeaseLost, UsageError
+from relet.job.job import Claim
+from relet.job.steps import CHECKPOINT_NAME, StepKind, StepRow, StepState
+from relet.store.connections.current import in_transaction
+from relet.store.external_tx.application import atomic_transaction
+from relet.store.external_tx.django import uncommitted_database
+from relet.store.port.flows import StepRecord, ValueKey, WriteMode
+from relet.work.cleanup.libraries import has_uncommitted_session, watch_session_writes
+
+if TYPE_CHECKING:
+    from relet.app import App
+
+_WOULD_SKIP = "A rollback would keep the checkpoint, so the next run would skip that work. Nothing was saved."
+ONE_COMMIT = (
+    "ctx.checkpoint() cannot be used {where}, because those writes commit only when the task returns. "
+    f"{_WOULD_SKIP} Commit each piece of work by itself, and call ctx.checkpoint() after the commit."
+)
+
+
+def save(app: App, session_id: bytes, claim: Claim, key: str, value: object, step: StepRow | None = None) -> None:
+    """Write the checkpoint of a job, or of its step `step`. Inside `app.transaction()`, it commits with that block."""
+    _refuse_in_other_transaction(app)
+    text = encode_value(value, "the checkpoint", max_bytes=app._max_payload_bytes)
+    row = StepRow(claim.job_id, 0, CHECKPOINT_NAME, key, 0, StepKind.NOW, StepState.DONE, value=text)
+    if step is not None:
+        row = replace(row, round=step.round, seq=step.seq, task=step.label)
+    with app._shared_store.use() as store:
+        (answer,) = store.record_steps(session_id, [StepRecord(claim.epoch, row, WriteMode.VALUE)])
+    if answer.row is None:
+        raise LeaseLost(
+            "The checkpoint was not saved, because this run no longer holds its job. Another run may continue the "
+            "work. Let the function end."
+        )
+
+
+def load(app: App, job_id: bytes, key: str) -> str | None:
+    """Return the JSON of a checkpoint, or None."""
+    watch_session_writes()  # A task reads its checkpoint before it writes.
+    with app._shared_store.use("read") as store:
+        return next((row.value for row in store.insights.values([ValueKey(job_id, CHECKPOINT_NAME, key)])), None)
+
+
+def _refuse_in_other_transaction(app: App) -> None:
+    if atomic_transaction() is not None:
+        raise UsageError(ONE_COMMIT.format(where="in an atomic task"))
+    if transaction := _other_transaction(app):
+        raise UsageError(
+            f"ctx.checkpoint() was called inside {transaction}, which it cannot join. {_WOULD_SKIP} Call it after the "
+            "commit."
+        )
+
+
+def _other_transaction(app: App) -> str | None:
+    """Describe an open transaction of the caller that is not the app's own."""
+    if (alias := uncommitted_database()) is not None:
+        return f"a transaction on Django's database {alias!r}"
+    if has_uncommitted_session():
+        return "the transaction of a SQLAlchemy session"
+    if (bound := app._binding.get()) is not None and bound.is_active and not bound.own:
+        return "the transaction of app.bind()"
+    if in_transaction() and app._shared_store.transaction is None:
+        return "the transaction of another app"
+    return None

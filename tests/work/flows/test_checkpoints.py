@@ -1,0 +1,275 @@
+"""A job or a step continues from its checkpoint, which never outlives the writes that it reports."""
+
+import threading
+from contextlib import closing, suppress
+
+import apsw
+import pytest
+from sqlalchemy import StaticPool, create_engine, insert, select, text
+from sqlalchemy.orm import Session
+
+from relet import App, Context, Flow, Reject, current
+from relet.errors import LeaseLost, StepFailed, UsageError
+from relet.settings import Settings
+from relet.testing import Harness
+from tests.app.test_sqlalchemy_sessions import Base, User
+from tests.store.beds import Bed
+from tests.support.sqlite import put_database
+from tests.support.waiting import WAIT_SECONDS
+from tests.work.flows.conftest import one_engine
+
+
+class Import:
+    """A task that writes the numbers below `count`. It raises `errors[n]` once, before n is committed."""
+
+    def __init__(self, app: App, **options) -> None:
+        self.errors: dict[int, Exception] = {}
+        self.starts: list[int] = []
+
+        @app.task(name="load", **options)
+        def load(ctx: Context, count: int) -> None:
+            self.starts.append(ctx.last_checkpoint(int, default=0))
+            for n in range(self.starts[-1], count):
+                with app.transaction() as db:
+                    db.execute(f"insert into sale values ({n})")
+                    ctx.checkpoint(n + 1)
+                    if n in self.errors:
+                        raise self.errors.pop(n)
+                ctx.progress(50)
+
+        self.task = load
+
+
+def sales(bed: Bed) -> list[int]:
+    return [n for (n,) in bed.rows("select n from sale order by n")]
+
+
+def test_checkpoint_commits_with_the_rows_and_survives_a_kill_and_retries(app: App, t: Harness, bed: Bed):
+    load = Import(app)
+    load.errors = {2: OSError(), 3: Reject("bad line")}
+    job = load.task.enqueue(5)
+    t.crash(load.task, at="mid")
+    t.run_until_idle(skip_ahead=True)
+    assert [(each.kind, each.name, each.value) for each in job.values] == [("checkpoint", "", 3)]
+    job.retry()
+    t.run_until_idle()
+    assert (load.starts, sales(bed)) == ([0, 1, 2, 3], [0, 1, 2, 3, 4])
+
+
+@pytest.mark.parametrize(("count", "start"), [(4, 2), (3, 0)], ids=["same", "changed"])
+def test_retry_with_changed_arguments_starts_without_the_checkpoint(app: App, t: Harness, count: int, start: int):
+    load = Import(app)
+    load.errors = {2: Reject()}
+    job = load.task.enqueue(4)
+    t.run_until_idle()
+    job.retry(patch={"count": count})
+    t.run_until_idle()
+    assert load.starts == [0, start]
+
+
+@pytest.mark.parametrize(("count", "start"), [(4, 2), (3, 0)], ids=["same", "changed"])
+def test_debounced_call_with_other_arguments_starts_without_the_checkpoint(app: App, t: Harness, count, start):
+    load = Import(app, unique="import", debounce="1s")
+    load.errors = {2: OSError()}
+    job = load.task.enqueue(4)
+    t.advance("1s")
+    t.run_until_idle()
+    assert load.task.enqueue(count) == job
+    t.run_until_idle(skip_ahead=True)
+    assert load.starts == [0, start]
+
+
+def test_run_that_has_lost_its_job_writes_neither_its_checkpoint_nor_its_rows(app: App, t: Harness, bed: Bed):
+    refusals = []
+
+    @app.task
+    def load(ctx: Context) -> None:
+        try:
+            with app.transaction() as db:
+                db.execute(f"insert into sale values ({ctx.epoch})")
+                ctx.checkpoint(ctx.epoch)
+        except LeaseLost as error:
+            refusals.append(error)
+
+    job = load.enqueue()
+    t.zombie(load)
+    assert (len(refusals), sales(bed), job.values[0].value) == (1, [2], 2)
+
+
+def test_each_step_has_its_own_checkpoint_until_the_flow_is_retried_from_it(app: App, t: Harness):
+    load = Import(app, retry=2)
+
+    @app.task
+    def both(flow: Flow) -> None:
+        flow.step(load.task.call(2), key="a")
+        flow.step(load.task.call(5), key="b")
+
+    load.errors = {1: OSError(), 3: OSError(), 4: OSError()}
+    job = both.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert {each.name: each.value for each in job.values} == {"load[a]": 2, "load[b]": 4}
+    app.dead.retry_from(job.id, "load[b]")
+    t.run_until_idle()
+    assert load.starts == [0, 1, 0, 3, 0]
+
+
+def test_step_that_an_undo_repeats_continues_from_its_checkpoint(app: App, t: Harness, bed: Bed):
+    load = Import(app)
+
+    @app.task
+    def unload(result: None) -> None: ...
+
+    @app.task
+    def order(flow: Flow) -> None:
+        flow.step(load.task.call(3), undo=unload)
+
+    job = order.enqueue()
+    t.crash(order, at="load")
+    job.cancel()
+    t.run_until_idle()
+    assert (load.starts, sales(bed)) == ([0, 3], [0, 1, 2])
+
+
+@pytest.mark.slow
+@one_engine
+def test_try_that_has_timed_out_cannot_replace_the_checkpoint_of_the_next(app: App, t: Harness):
+    resume, ended, errors = threading.Event(), threading.Event(), []
+
+    @app.task(timeout="50ms", retry=1)
+    def hang(ctx: Context) -> None:
+        resume.wait(WAIT_SECONDS)
+        try:
+            ctx.checkpoint("late")
+        except LeaseLost as error:
+            errors.append(error)
+        ended.set()
+
+    @app.task
+    def order(flow: Flow) -> None:
+        with suppress(StepFailed):
+            flow.step(hang.call())
+        flow.step(lambda: (resume.set(), ended.wait(WAIT_SECONDS))[1], name="later")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert (len(errors), job.values) == (1, [])
+
+
+def test_async_task_commits_its_checkpoint_with_its_rows(app: App, t: Harness, bed: Bed):
+    @app.task
+    async def load(ctx: Context) -> None:
+        for n in range(await ctx.alast_checkpoint(int, default=0), 3):
+            async with app.transaction() as db:
+                db.execute(f"insert into sale values ({n})")
+                await ctx.acheckpoint(n + 1)
+                if (n, ctx.attempt) == (1, 1):
+                    raise OSError
+
+    load.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert sales(bed) == [0, 1, 2]
+
+
+@pytest.mark.slow
+def test_checkpoint_that_meets_an_outage_uses_no_attempt(tmp_path):
+    put_database(tmp_path / "jobs.db")
+    with App(settings=Settings.load({"url": f"sqlite:///{tmp_path}/jobs.db", "call_timeout": "500ms"})) as app:
+
+        @app.task(retry=1)
+        def load(ctx: Context) -> None:
+            with closing(apsw.Connection(f"{tmp_path}/jobs.db")) as blocker:
+                blocker.set_busy_timeout(int(WAIT_SECONDS * 1000))
+                if ctx.epoch == 1:
+                    blocker.execute("begin immediate")
+                ctx.checkpoint(ctx.epoch)
+
+        job = load.enqueue()
+        with app.worker():
+            job.result(WAIT_SECONDS)
+        assert (job.info().attempts, job.values[0].value > 1) == (0, True)
+
+
+def error_of(app: App, t: Harness, work) -> str:
+    """Run `work(ctx)` as a job that has read its checkpoint, and return its error, after which it has none."""
+
+    @app.task(retry=1)
+    def task(ctx: Context) -> None:
+        ctx.last_checkpoint(int)
+        work(ctx)
+
+    job = task.enqueue()
+    t.run_until_idle()
+    error = job.info().error or ""
+    assert bool(job.values) != bool(error)
+    return error
+
+
+@one_engine
+@pytest.mark.parametrize(
+    ("write", "is_refused"),
+    [
+        (lambda session: session.add(User(name="ann")), True),
+        (lambda session: (session.add(User(name="ann")), session.flush()), True),
+        (lambda session: session.execute(insert(User), [{"name": "ann"}]), True),
+        (lambda session: session.execute(text(f"delete from {User.__tablename__}")), True),
+        (lambda session: session.begin(), True),
+        (lambda session: session.execute(select(User)), False),
+        (lambda session: (session.execute(insert(User), [{"name": "ann"}]), session.commit()), False),
+        (lambda session: (session.add(User(name="ann")), session.commit(), session.execute(select(User))), False),
+    ],
+    ids=["added", "flushed", "insert", "text", "begin", "read", "committed", "read after the commit"],
+)
+def test_checkpoint_is_refused_before_a_sqlalchemy_commit(app: App, t: Harness, write, is_refused: bool):
+    engine = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
+    Base.metadata.create_all(engine)
+    with Session(engine) as session:
+        error = error_of(app, t, lambda ctx: (write(session), ctx.checkpoint(1)))
+    engine.dispose()
+    assert ("SQLAlchemy session" in error and "after the commit" in error) if is_refused else not error
+
+
+@one_engine
+def test_checkpoint_is_refused_in_other_transactions(app: App, t: Harness):
+    def after_effects(ctx: Context) -> None:
+        with ctx.transaction():
+            pass
+        ctx.checkpoint(1)
+
+    assert "after ctx.transaction()" in error_of(app, t, after_effects)
+
+    @app.task(retry=1)
+    def in_other_app(ctx: Context) -> None:
+        with App("sqlite:///:memory:") as other, other.transaction():
+            ctx.checkpoint(1)
+
+    job = in_other_app.enqueue()
+    t.run_until_idle()
+    assert "another app" in job.info().error
+
+
+@one_engine
+def test_flow_and_chunk_have_no_checkpoint(app: App, t: Harness):
+    @app.task(retry=1)
+    def order(flow: Flow) -> None:
+        flow.checkpoint(1)
+
+    @app.chunk_task(retry=1, size=1)
+    def index(items: list[int]) -> None:
+        current().checkpoint(1)
+
+    jobs = order.enqueue(), index.enqueue(1)
+    t.run_until_idle(skip_ahead=True)
+    assert "no checkpoint of its own" in jobs[0].info().error
+    assert "chunk task has no checkpoint" in jobs[1].info().error
+
+
+def test_task_without_a_store_keeps_its_checkpoint_in_memory():
+    @App("sqlite:///:memory:").task
+    def load(ctx: Context) -> list[int]:
+        with pytest.raises(UsageError, match=r"Write ctx.last_checkpoint\(int, default=0\)"):
+            ctx.last_checkpoint(0)
+        assert ctx.last_checkpoint(list[int]) is None
+        ctx.checkpoint([1, 2])
+        return ctx.last_checkpoint(list[int])
+
+    assert load.run_now().result == [1, 2]
