@@ -97,7 +97,7 @@ def worker_to_kill(module: str, folder: Path, url: str) -> Iterator[None]:
 def test_recipe_repeats_only_the_interrupted_call_and_keeps_its_key(
     module: str, fakes: str, expected: list[str], shared_url: str, tmp_path: Path
 ) -> None:
-    (recipe,) = (block for block in blocks_of(ROOT / "docs/how-to/agents.md") if block.file == f"{module}.py")
+    (recipe,) = (block for block in blocks_of(ROOT / "examples/agents/README.md") if block.file == f"{module}.py")
     (tmp_path / recipe.file).write_text(recipe.text)
     (tmp_path / "shop.py").write_text(SHOP + fakes)
     effects = tmp_path / "effects"
