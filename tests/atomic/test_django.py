@@ -8,7 +8,7 @@ from asgiref.sync import async_to_sync
 from django.db import connection, transaction
 
 from relet import Context, current
-from relet.errors import UsageError
+from relet.errors import ResultTimeout, UsageError
 from tests.atomic.orms import DjangoShop, django_settings
 from tests.atomic.test_sqlalchemy import GUIDE
 from tests.contrib.programs import Folder
@@ -266,3 +266,21 @@ def test_checkpoint_is_refused_until_django_has_committed(site, app, t):
 
     assert (loaded.state, [each.value for each in loaded.values]) == ("succeeded", ["committed"])
     assert "cannot be used in an atomic task" in paid.info().error
+
+
+def test_transaction_of_an_inline_tasks_caller_does_not_prevent_its_checkpoint(site, app, t):
+    @app.task(retry=1)
+    def load(ctx: Context) -> None:
+        ctx.checkpoint(1)
+
+    job = load.enqueue()
+    with transaction.atomic():
+        t.run_until_idle()
+
+    assert job.state == "succeeded"
+
+
+def test_wait_for_an_answer_inside_a_transaction_advises_the_commit(site, t):
+    job = site.ship.enqueue()
+    with transaction.atomic(), pytest.raises(ResultTimeout, match="commit before you wait"):
+        job.read("answer", wait=0)

@@ -31,6 +31,8 @@ def make_app(url: str, keys: str = OLD_KEY, **settings: str) -> App:
     def checkout(flow: Flow) -> None:
         flow.publish("cart/7", {"owner": "<b>Ann</b>", "password": "hunter2"})
         flow.publish("api_token", "s3cret")
+        flow.publish("user:7:password", "s3cret")
+        flow.publish("answer:oj1p4KrKMIh0bgMSXDx9Pw", 1)
         flow.publish("long", LONG)
         flow.wait_for("paid")
 
@@ -77,6 +79,7 @@ def test_api_page_and_command_show_values_without_their_secrets(app: App, capsys
 
         assert read("cart/7")["value"] == {"owner": "<b>Ann</b>", "password": "[redacted]"}
         assert (read("api_token")["value"], read("long")["value"]) == ("[redacted]", LONG)
+        assert read("answer:oj1p4KrKMIh0bgMSXDx9Pw")["value"] == 1
         assert read("absent") == {"value": None, "published_at": None, "state": "scheduled"}
         (checkpoint,) = site.get(f"/api/v1/jobs/{load.id}").json()["values"]
         assert (checkpoint["kind"], checkpoint["value"]) == ("checkpoint", 4711)
@@ -120,7 +123,7 @@ def test_values_survive_a_key_rotation_and_a_move(new_store, engines: tuple[str,
     source, target = map(new_store, engines)
     with make_app(source) as app:
         flow, load = start(app)
-    assert [value.startswith(PREFIX) for value in stored_values(source)] == [True] * 4
+    assert [value.startswith(PREFIX) for value in stored_values(source)] == [True] * 6
     monkeypatch.setenv("RELET_KEYS", f"{NEW_KEY},{OLD_KEY}")
     assert main(["keys", "rotate", "--url", source]) == 0
     move(source, target)

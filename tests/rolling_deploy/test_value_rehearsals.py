@@ -4,6 +4,7 @@ import signal
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
@@ -64,7 +65,7 @@ def test_each_request_gets_its_own_answer_once(shared_url: str, tmp_path: Path):
         carts = [f"/carts/{client.post('/carts').json()}" for _ in range(2)]
 
         def add(n: int) -> dict:
-            body = {"request_id": f"r{n}", "item": f"item {n}"}
+            body = {"request_id": str(UUID(int=n)), "item": f"item {n}"}
             return until(lambda: (response := client.post(carts[n % 2], json=body)).is_success and response.json())
 
         def send_twice(numbers: range):

@@ -157,9 +157,14 @@ def show(call: Invocation, params: ShowJob) -> ShownJob:
 
 
 def _shown_value(row: ValueRow) -> ValueInfo:
-    """Build a value's record. A name such as "api_token" hides the value, as it would hide a field of a result."""
+    """Build a value's record. A name such as "api_token" hides the value, as it would hide a field of a result.
+
+    A random id, as in "answer:x9Pw", may contain a secret's name by chance. After a colon, only plain words count.
+    """
     info = ValueInfo.of(row)
-    return replace(info, value=HIDDEN) if row.name == PUBLISHED_NAME and is_secret_name(row.key) else info
+    first, *parts = row.key.split(":")
+    words = [first, *(part for part in parts if part.islower() and part.replace("_", "").isalpha())]
+    return replace(info, value=HIDDEN) if row.name == PUBLISHED_NAME and any(map(is_secret_name, words)) else info
 
 
 class ReadValue(OneJob):

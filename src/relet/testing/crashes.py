@@ -12,7 +12,7 @@ from relet.app import App
 from relet.app.handles import Job
 from relet.app.tasks.task import Call
 from relet.job.state import State
-from relet.job.steps import StepKind, StepRow
+from relet.job.steps import CHECKPOINT_NAME, PUBLISHED_NAME, StepKind, StepRow
 
 R = TypeVar("R")
 
@@ -104,7 +104,7 @@ class CrashTrials(Generic[R]):
         cancels: list[Job[R]] = []
 
         def at_record(row: StepRow, written: bool) -> bool:
-            self._boundaries.append(f"{'after' if written else 'before'} {row.label} is recorded as {row.state}")
+            self._boundaries.append(f"{'after' if written else 'before'} {_describe_write(row)}")
             is_fault_point = len(self._boundaries) - 1 == boundary
             if is_fault_point and fault.cancels:
                 cancels.append(job)
@@ -156,6 +156,12 @@ class CrashTrials(Generic[R]):
         if row.state is State.DEAD and not self._boundaries:
             raise AssertionError(f"The flow failed permanently before it reached its first step: {row.error}")
         return row.state, job.result() if row.state is State.SUCCEEDED else None
+
+
+def _describe_write(row: StepRow) -> str:
+    if row.name == CHECKPOINT_NAME:
+        return f"{row.task or 'a job'} saves the checkpoint {row.value}"
+    return f"{row.key!r} is published" if row.name == PUBLISHED_NAME else f"{row.label} is recorded as {row.state}"
 
 
 def _describe_outcome(state: State, result: object) -> str:

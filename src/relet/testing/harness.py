@@ -330,7 +330,8 @@ class Harness:
         `at` selects the moment of the crash:
 
         - "claim": before the function is called.
-        - "mid": when the function first reports to its context (such as a log line or progress), or else when it ends.
+        - "mid": when the function first reports to its context (such as a log line or progress), or reaches its second
+          checkpoint, or else when it ends.
         - "before_commit": after the function has returned, but before its result is stored.
         - "after_commit": after the result is stored, but before the worker receives the confirmation.
 
@@ -383,9 +384,10 @@ class Harness:
         """Test that a flow behaves correctly wherever it is interrupted.
 
         `t.crash_everywhere` runs the flow once undisturbed, and then many more times, each time as a new job that it
-        interrupts at a different point. The points are just before and just after each step's result is saved. At every
-        point, it simulates a crash, a cancellation, and both together. Each job must end as the undisturbed one did,
-        except that a job that was asked to cancel may end as cancelled.
+        interrupts at a different point. The points are just before and just after each step's result or published value
+        is saved, and just before each checkpoint. At every point, it simulates a crash, a cancellation, and both
+        together. Each job must end as the undisturbed one did, except that a job that was asked to cancel may end as
+        cancelled.
 
         Returns the number of jobs that were run.
 

@@ -22,7 +22,7 @@ from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.lateness import LATE_BATCH
 from relet.job.outcome import Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
-from relet.job.steps import StepRow
+from relet.job.steps import CHECKPOINT_NAME, StepRow
 from relet.maintain.late_jobs import SEARCH_PAGE, backlogs_behind
 from relet.runtime.clock import Clock, Rng
 from relet.store.port.flows import StepRecord, WriteMode
@@ -133,7 +133,7 @@ class ManualWorker:
         self.record_hook: RecordHook | None = None
         """A callback that can simulate a worker crash. It is called before and after each flow step is saved."""
         self.before_turn: Callable[[], None] | None = None
-        self.killed = False
+        self.killed = self._has_checkpoint = False
         self._record_writer = ThreadPoolExecutor(1, "relet-test-records")
         self._updates_lock = Lock()
         self._flows: dict[ClaimKey, Run] = {}
@@ -260,7 +260,7 @@ class ManualWorker:
         run = ManualRun(claim, registered, self.session_id, self, NullExecutor())
         if registered.spec.flow:
             self._flows[run.key] = run
-            run.record_hook = self._survives_record
+        run.record_hook = self._survives_record
         try:
             return run, run.admit() or run.decode() or self._execute(run, [run])
         finally:
@@ -269,8 +269,11 @@ class ManualWorker:
                 self._record_writer.submit(int).result()
 
     def _survives_record(self, row: StepRow, written: bool) -> bool:
+        is_midway = not row.under_way
+        if row.name == CHECKPOINT_NAME:  # A kill before the second one both continues and repeats work.
+            is_midway, self._has_checkpoint = self._has_checkpoint, True
         if not self.killed:
-            self.killed = (self.dies_on_update and not row.under_way) or not (
+            self.killed = (self.dies_on_update and is_midway) or not (
                 self.record_hook is None or self.record_hook(row, written)
             )
         return not self.killed

@@ -189,6 +189,30 @@ def test_checkpoint_that_meets_an_outage_uses_no_attempt(tmp_path):
         assert (job.info().attempts, job.values[0].value > 1) == (0, True)
 
 
+def test_harness_crashes_between_checkpoints(app: App, t: Harness):
+    done = []
+
+    @app.task
+    def add_up(ctx: Context) -> int:
+        total = 0  # The mistake: the checkpoint lacks the total.
+        for n in range(ctx.last_checkpoint(int, default=1), 4):
+            total += n
+            done.append(n)
+            ctx.checkpoint(n + 1)
+        return total
+
+    @app.task
+    def report(flow: Flow) -> int:
+        return flow.step(add_up.call())
+
+    add_up.enqueue()
+    t.crash(add_up, at="mid")
+    t.run_until_idle()
+    assert done == [1, 2, 2, 3]
+    with pytest.raises(AssertionError, match="a kill before add_up saves the checkpoint 3: The flow ended with 5"):
+        t.crash_everywhere(report)
+
+
 def error_of(app: App, t: Harness, work) -> str:
     """Run `work(ctx)` as a job that has read its checkpoint, and return its error, after which it has none."""
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, suppress
+from contextvars import ContextVar
 from functools import cache
 from threading import current_thread
 from typing import Any, TypeVar, cast
@@ -33,6 +34,7 @@ _BLOCKED_POLL_S = 0.01
 """Async code runs Django ORM calls in another thread. While it waits, it checks this often whether that thread is
 blocked.
 """
+_OUTER_BLOCKS: ContextVar[Sequence[object]] = ContextVar("relet_outer_blocks", default=())
 ASYNC_ORM = Integration(
     "give async jobs their own Django connections, or join Django's transactions from async code",
     requires="Django 3.2 and asgiref 3.5.2 or newer",
@@ -113,11 +115,20 @@ def open_atomic_block() -> str | None:
 
 
 def uncommitted_database() -> str | None:
-    """Like `open_atomic_block`, but also find a database to which this thread has written with autocommit off."""
-    if (alias := open_atomic_block()) is not None or not has_django():
-        return alias
-    manual = (each for each in _used_connections() if each.connection and not (each.autocommit or each.in_atomic_block))
-    return next((wrapper.alias for wrapper in manual if _has_written(wrapper)), None)
+    """Return the alias of a database on which the running task is in `atomic()`, or has written with autocommit off."""
+    outer = _OUTER_BLOCKS.get()
+    for wrapper in _used_connections() if has_django() else ():
+        is_manual = wrapper.connection is not None and not (wrapper.autocommit or wrapper.in_atomic_block)
+        blocks = getattr(wrapper, "atomic_blocks", ())
+        if any(block not in outer for block in blocks) or (is_manual and _has_written(wrapper)):
+            return wrapper.alias
+    return None
+
+
+def ignore_open_blocks() -> Generator[None]:
+    """A run hook for a task in its caller's thread, as in a test. The caller's `atomic()` blocks are not the task's."""
+    _OUTER_BLOCKS.set([block for wrapper in _used_connections() for block in getattr(wrapper, "atomic_blocks", ())])
+    yield
 
 
 class OrmConnections:

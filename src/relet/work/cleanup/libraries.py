@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from relet.app.tasks.hooks import Hook
 from relet.integrations import Integration
 from relet.job.error_matching import is_read_only
-from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django
+from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django, ignore_open_blocks
 
 if TYPE_CHECKING:
     from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
@@ -65,6 +65,8 @@ class RunLibraries:
         belong to the caller, so they are not cleaned up.
         """
         hooks = [_ASYNC_CONNECTIONS if is_async else _CONNECTIONS] if self._django and not lent else []
+        if self._django and lent:
+            hooks.append(_OPEN_BLOCKS)
         if self._sqlalchemy:
             hooks.append(_ASYNC_SESSIONS if is_async else _SESSIONS)
         return hooks
@@ -177,3 +179,4 @@ _CONNECTIONS, _ASYNC_CONNECTIONS, _SESSIONS, _ASYNC_SESSIONS = (
     Hook(fn, "run")
     for fn in (clean_django_connections, clean_django_connections_async, roll_back_sessions, roll_back_sessions_async)
 )
+_OPEN_BLOCKS = Hook(ignore_open_blocks, "run")

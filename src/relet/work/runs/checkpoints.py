@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from relet.codec import encode_value
-from relet.errors import LeaseLost, UsageError
+from relet.errors import UsageError
 from relet.job.job import Claim
 from relet.job.steps import CHECKPOINT_NAME, StepKind, StepRow, StepState
 from relet.store.connections.current import in_transaction
@@ -26,20 +26,20 @@ ONE_COMMIT = (
 )
 
 
-def save(app: App, session_id: bytes, claim: Claim, key: str, value: object, step: StepRow | None = None) -> None:
-    """Write the checkpoint of a job, or of its step `step`. Inside `app.transaction()`, it commits with that block."""
+def record_of(app: App, claim: Claim, key: str, value: object, step: StepRow | None) -> StepRecord:
+    """Build the request that saves the checkpoint of a job, or of its step `step`. Raises PayloadError or UsageError."""
     _refuse_in_other_transaction(app)
     text = encode_value(value, "the checkpoint", max_bytes=app._max_payload_bytes)
     row = StepRow(claim.job_id, 0, CHECKPOINT_NAME, key, 0, StepKind.NOW, StepState.DONE, value=text)
     if step is not None:
         row = replace(row, round=step.round, seq=step.seq, task=step.label)
+    return StepRecord(claim.epoch, row, WriteMode.VALUE)
+
+
+def save(app: App, session_id: bytes, record: StepRecord) -> bool:
+    """Write a checkpoint, unless the run has lost its job. Inside `app.transaction()`, it commits with that block."""
     with app._shared_store.use() as store:
-        (answer,) = store.record_steps(session_id, [StepRecord(claim.epoch, row, WriteMode.VALUE)])
-    if answer.row is None:
-        raise LeaseLost(
-            "The checkpoint was not saved, because this run no longer holds its job. Another run may continue the "
-            "work. Let the function end."
-        )
+        return store.record_steps(session_id, [record])[0].row is not None
 
 
 def load(app: App, job_id: bytes, key: str) -> str | None:
@@ -52,6 +52,11 @@ def load(app: App, job_id: bytes, key: str) -> str | None:
 def _refuse_in_other_transaction(app: App) -> None:
     if atomic_transaction() is not None:
         raise UsageError(ONE_COMMIT.format(where="in an atomic task"))
+    if (bound := app._binding.get()) is not None and bound.is_active and not bound.own:
+        raise UsageError(
+            f"ctx.checkpoint() was called inside app.bind(), whose transaction it cannot join. {_WOULD_SKIP} Call it "
+            "after the commit, and outside that block."
+        )
     if transaction := _other_transaction(app):
         raise UsageError(
             f"ctx.checkpoint() was called inside {transaction}, which it cannot join. {_WOULD_SKIP} Call it after the "
@@ -65,8 +70,6 @@ def _other_transaction(app: App) -> str | None:
         return f"a transaction on Django's database {alias!r}"
     if has_uncommitted_session():
         return "the transaction of a SQLAlchemy session"
-    if (bound := app._binding.get()) is not None and bound.is_active and not bound.own:
-        return "the transaction of app.bind()"
     if in_transaction() and app._shared_store.transaction is None:
         return "the transaction of another app"
     return None
