@@ -206,6 +206,22 @@ def test_error_says_how_much_of_the_group_was_sent(shop, size):
     assert sent(shop) == [*range(BATCH_JOBS)]
 
 
+@pytest.mark.usefixtures("no_timer")
+def test_batch_that_was_reported_as_not_sent_is_not_written_afterwards(shop):
+    refusals = [Refused("The queue is closed.")]
+
+    @shop.relet.around_enqueue
+    def refuse_once(_enqueue):
+        if refusals:
+            raise refusals.pop()
+        yield
+
+    with pytest.raises(Refused, match="0 tasks had already been sent"):
+        group(shop.tasks.add.s(n, n) for n in range(SIZE)).delay()
+
+    assert sent(shop) == []
+
+
 def test_error_of_the_timer_reaches_the_sender(shop):
     shop.relet.queues["celery"].close()
     tried = threading.Event()
