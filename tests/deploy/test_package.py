@@ -41,6 +41,13 @@ def test_package_description_for_pypi_has_no_broken_links(
     assert (bool(files), metadata.urls.get("Source")) == ((True, HOME) if "github" in remote else (False, None))
 
 
+@pytest.mark.system
+def test_workflows_pass_actionlint() -> None:
+    workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
+    assert workflows
+    subprocess.run([require_program("actionlint"), *workflows], cwd=ROOT, check=True)
+
+
 @pytest.mark.slow
 def test_wheel_built_from_the_sdist_contains_every_source_file_and_the_project_url(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -1,0 +1,32 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 100
+    container:
+      image: debian:12 # .ci/run installs Debian's packages, as root.
+      # The tests keep their files in /dev/shm, and they kill processes whose children an init must reap.
+      options: --init --shm-size=4g
+    steps:
+      - name: Install Python and PostgreSQL
+        env:
+          DEBIAN_FRONTEND: noninteractive
+        run: |
+          apt-get update
+          apt-get install --yes ca-certificates curl git make postgresql procps python3 python3-dev python3-venv tzdata
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # The upgrade tests run earlier releases from the history.
+          persist-credentials: false
+      - run: .ci/run
