@@ -133,7 +133,7 @@ def _checked_copy(call: Invocation, row: JobRow, copy_id: bytes, patch: dict[str
 
     Raises PayloadError if the task's code is loaded and does not accept the arguments.
     """
-    if is_undo(call.store, row):
+    if is_undo(call.store.insights, row):
         raise Refused(
             f"Job {id_text(row.id)} undoes the steps of a flow. A copy would belong to no flow, and so have nothing to "
             "undo. Nothing was enqueued. Retry this job if it is dead, or run the flow again."
