@@ -52,6 +52,26 @@ def reset_reaches_the_limit_late(shop: BusyShop, first_waits_for: str) -> None:
     assert [held.cause for held in shop.app.status().queues[0].held] == ["shared_limit"]
 
 
+def jobs_alternate_between_two_limits(shop: BusyShop, shared_rate: str, key_rate: str) -> Repair:
+    declare_queue(shop, max_wait="5m")
+    shop.app.limits["provider"].set(rate=shared_rate)
+    shop.app.limits["bank"].set(concurrency=1, rate=key_rate)
+    for _ in range(20):
+        shop.add(options=Options(gates=(*BANK.gates, *PROVIDER.gates)))
+    shop.play(8, shop.work)
+    return lambda: shop.app.jobs.cancel(task="work")
+
+
+def paused_queue_keeps_the_places(shop: BusyShop) -> Repair:
+    declare_queue(shop, "resets", max_wait="5m")
+    shop.app.limits["provider"].set(concurrency=1)
+    shop.app.queues["news"].pause(until="8h")
+    for queue in ("news", "news", "resets"):
+        shop.add(queue=queue, options=PROVIDER)
+    shop.play(6, shop.work)
+    return lambda: (shop.app.queues["news"].resume(), shop.play(2, shop.work))
+
+
 def provider_is_paused(shop: BusyShop, minutes: int, **pause: Any) -> Repair:
     declare_queue(shop, max_wait="5m")
     shop.app.limits["provider"].set(rate="1/min")
@@ -110,6 +130,16 @@ def bursts_stop(shop: BusyShop, minutes: int, delay_us: int = 0, **last_exit: An
     return lambda: (shop.restart_worker(), shop.work(), shop.advance(16 * MINUTE))
 
 
+def regular_worker_dies_after_a_burst(shop: BusyShop) -> Repair:
+    declare_queue(shop, max_wait="1d")
+    shop.stop_worker()
+    burst(shop)
+    killed = shop.start_worker("regular", lease_us=SECOND)
+    shop.add()
+    shop.advance(MINUTE)
+    return lambda: (shop.stop_worker(killed), shop.restart_worker(), shop.work(), shop.advance(16 * MINUTE))
+
+
 def pause(shop: BusyShop, what: str, **end: Any) -> Callable[[], object]:
     """Pause something with a reason, and add a job that it holds. Return the function that resumes it."""
     app = shop.app
@@ -159,6 +189,9 @@ HARMLESS = {
         )
         for what in ("parent", "order key", "delay")
     },
+    "a key holds jobs that also have a shared limit": Situation(
+        partial(jobs_alternate_between_two_limits, shared_rate="2/min", key_rate="1/hour")
+    ),
     "a limit's pause with a reason ends": Situation(partial(planned_pause_of_the_provider_ends, reason="migration")),
     "a limit's timed pause ends": Situation(partial(planned_pause_of_the_provider_ends, until="29m")),
     "bursts within the max_wait": Situation(bursts_every_quarter_hour),
@@ -184,6 +217,15 @@ HARMFUL = FORGOTTEN | {
         partial(provider_is_paused, minutes=10), "critical", "limit provider (paused)"
     ),
     "a max_wait and a low queue limit": Situation(queue_limit_is_too_low, "critical", "the queue's limit of 1/h"),
+    "a shared limit holds jobs that also have a key": Situation(
+        partial(jobs_alternate_between_two_limits, shared_rate="1/min", key_rate="100/s"),
+        "critical",
+        "behind limit provider",
+    ),
+    "a paused queue fills a shared limit": Situation(
+        paused_queue_keeps_the_places, "critical", "behind limit provider"
+    ),
+    "a regular worker dies after a burst": Situation(regular_worker_dies_after_a_burst, "critical", "no worker"),
     "bursts stop": Situation(partial(bursts_stop, minutes=30), "critical", "max_wait is 30m"),
     "bursts stop before a delayed job": Situation(
         partial(bursts_stop, minutes=30, delay_us=SECOND), "critical", "jobs are due"
@@ -200,6 +242,7 @@ ALSO_ON_POSTGRES = (
     "a job reaches a shared limit after its parent",
     "a job reaches a shared limit after its order key",
     "a limit's pause with a reason ends",
+    "a shared limit holds jobs that also have a key",
     "bursts within the max_wait",
     "a key is forgotten with a reason",
 )

@@ -58,9 +58,10 @@ class HeldJobs(Record, frozen=True):
     def of(cls, row: HeldRow, queue: str) -> HeldJobs:
         """Build the record from a store row."""
         text, page = _HOLDERS[row.cause]
+        pause = " (the oldest job's key is paused)" if row.cause == "keyed_limit" else " (paused)"
         return cls._from(
             row,
-            held_by=text.format(name=row.name) + (" (paused)" if row.paused else ""),
+            held_by=text.format(name=row.name) + (pause if row.paused else ""),
             page=page.format(name=quote(row.name, safe=""), queue=quote(queue, safe="")),
         )
 

@@ -13,7 +13,7 @@ SOURCE = """
 import logging
 from contextvars import ContextVar
 from datetime import date
-from relet import App, Context, Flow
+from relet import App, Context, Flow, Limit
 
 app = App({url!r})
 tenant = ContextVar("tenant", default="none")
@@ -30,8 +30,9 @@ def restore_tenant(ctx):
     tenant.set(ctx.headers["tenant"])
     yield
 
-@app.task(retry=1)
+@app.task(retry=1, limits=[Limit("bank", concurrency=5)])
 def charge(ctx: Context, day: date, password: str) -> dict:
+    ctx.limits["bank"]
     calls.append((day, password, tenant.get(), ctx.idempotency_key))
     print("charging")
     logging.getLogger("shop").warning("with password=%s", password)

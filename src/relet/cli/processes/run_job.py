@@ -54,6 +54,7 @@ def prepare_call(app: App, task: AnyTask, row: JobRow) -> Callable[[], Trial[Any
         queue=row.queue,
         worker="none",
         tags=options.tags,
+        gates=options.gates,
         fired=options.fire,
         prices=app.prices,
         headers=options.headers,

@@ -77,6 +77,12 @@ def _behind_limit(snapshot: Snapshot, queue: QueueInfo, held: HeldJobs, late_at:
     advice = f"raise the limit if that is safe, or give {held.task} a higher priority than the limit's other tasks"
     if held.paused:
         advice = "find out why the limit is paused"
+    elif paused := next(
+        (one.name for one in snapshot.queues if one.name in sharing and one.paused_at and one.ready), None
+    ):
+        advice = (
+            f"ready jobs of the paused queue {paused} keep their places in the limit, so resume it or raise the limit"
+        )
     causes = (
         Kind.NO_WORKER,
         Kind.QUEUE_PAUSED.key(queue.name),

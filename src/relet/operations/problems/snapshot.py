@@ -163,9 +163,10 @@ class Snapshot(msgspec.Struct, dict=True):
         """Return whether it is too early to alert about work that has had no worker since a time.
 
         That takes `alert_after`, or the queue's `max_wait` if its last worker was a burst worker that exited cleanly.
+        A worker that was killed since then is still among `workers`, because no other has recorded its death.
         """
         max_wait_us = next((max_wait_us_of(one) for one in self.queues if one.name == queue), None)
-        if max_wait_us and not any(worker.serves(queue) for worker in self.claiming):
+        if max_wait_us and not any(serves(worker.queues, queue) for worker in self.workers if not worker.sends_only):
             last = next((one for one in self.last_exits if serves(one.queues, queue)), None)
             if last and last.is_burst and last.cause in CLEAN_EXITS:
                 return self.now - since_at <= max_wait_us

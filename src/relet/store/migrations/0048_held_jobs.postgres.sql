@@ -4,6 +4,7 @@ lock table relet.session, relet.scheduled, relet.waiting, relet.limit_rule, rele
 
 alter table relet.session add column is_burst integer not null default 0;
 alter table relet.waiting add column limit_since bigint;
+alter table relet.waiting add column key_since bigint;
 alter table relet.limit_rule add column paused_at bigint;
 alter table relet.limit_rule add column resumed_at bigint;
 alter table relet.gate add column paused_at bigint;

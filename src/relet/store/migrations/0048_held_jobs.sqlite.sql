@@ -2,6 +2,7 @@
 
 alter table relet.session add column is_burst integer not null default 0;
 alter table relet.waiting add column limit_since integer;
+alter table relet.waiting add column key_since integer;
 alter table relet.limit_rule add column paused_at integer;
 alter table relet.limit_rule add column resumed_at integer;
 alter table relet.gate add column paused_at integer;

@@ -138,7 +138,8 @@ create table relet.waiting (
     order_key text collate "C",
     order_place bigint,                 -- The position among the jobs of `order_key`.
     resolve_from integer,               -- The lowest `edge.place` that is still to be resolved. Null means all.
-    limit_since bigint                  -- When it reached its gate, if it had to wait for something else first.
+    limit_since bigint,                 -- When it reached its gate, if it had to wait for something else first.
+    key_since bigint                    -- When it reached the gate of a limit that has keys.
 ) with (
     fillfactor = 80,
     autovacuum_vacuum_scale_factor = 0.02,

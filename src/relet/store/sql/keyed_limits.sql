@@ -136,15 +136,22 @@ for update skip locked;
 
 -- name: new_limit_since
 -- The value of `limit_since` for a job that is put at a gate with the key `{id}`. The time that it has spent waiting for
--- other jobs, for an order key (flag 4096) or for another key does not count as a wait for this limit.
-case when limit_key = {id} then limit_since
-     when limit_key is not null or flags & 4096 <> 0 or exists (select 1 from relet.edge e where e.child_id = job_id)
-     then relet.now_us() end
+-- other jobs or for an order key (flag 4096) does not count. A job may go back and forth between a shared limit and a
+-- key of another, so its wait for the shared one continues where it stopped.
+case when limit_key is null then
+         case when flags & 4096 <> 0 or exists (select 1 from relet.edge e where e.child_id = job_id) then relet.now_us() end
+     when limit_key = '' or {id} <> '' then limit_since
+     when key_since > relet.held_since() then relet.held_since() + relet.now_us() - key_since
+     else relet.now_us() end
+
+-- name: new_key_since
+case when {id} = '' then null when limit_key <> '' then key_since else relet.now_us() end
 
 -- name: gate_waiter_set
 -- Record which limit key a job waits for, and its position among that key's waiters.
 update relet.waiting
-set limit_name = :limit_name, limit_key = :key, line_place = :line_place, limit_since = relet.new_limit_since(:key)
+set limit_name = :limit_name, limit_key = :key, line_place = :line_place, limit_since = relet.new_limit_since(:key),
+    key_since = relet.new_key_since(:key)
 where job_id = :job_id;
 
 -- name: gate_last_rank

@@ -113,7 +113,8 @@ create table relet_waiting (
     order_key text,
     order_place integer,                -- The position among the jobs of `order_key`.
     resolve_from integer,               -- The lowest `edge.place` that is still to be resolved. Null means all.
-    limit_since integer                 -- When it reached its gate, if it had to wait for something else first.
+    limit_since integer,                -- When it reached its gate, if it had to wait for something else first.
+    key_since integer                   -- When it reached the gate of a limit that has keys.
 ) without rowid, strict;
 create index relet_waiting_line on relet_waiting (limit_name, limit_key, line_place, job_id) where limit_name is not null;
 create index relet_waiting_order on relet_waiting (order_key, order_place) where order_key is not null;

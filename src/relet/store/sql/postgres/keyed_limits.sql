@@ -143,8 +143,9 @@ cross join lateral (
     select w.job_id from relet.waiting w where w.job_id = c.id and w.limit_name is not null limit 1 for update skip locked) w;
 
 -- name: gate_waiter_set
-update relet.waiting w set (limit_name, limit_key, line_place, limit_since) = (
-    select (:limit_name_texts)[c.n], k.key, (:line_place_integers)[c.n], relet.new_limit_since(k.key)
+update relet.waiting w set (limit_name, limit_key, line_place, limit_since, key_since) = (
+    select (:limit_name_texts)[c.n], k.key, (:line_place_integers)[c.n], relet.new_limit_since(k.key),
+           relet.new_key_since(k.key)
     from array_position(:job_ids, w.job_id) as c(n) cross join lateral (select (:key_texts)[c.n]) as k(key))
 where w.job_id = any(:job_ids);
 
