@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import NamedTuple, TypeVar, get_args
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
+from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.connections.blocking_calls import run_for_caller, run_in_own_thread
 from relet.store.connections.caller import caller_id
 from relet.store.connections.current import in_transaction

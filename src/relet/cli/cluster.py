@@ -12,7 +12,7 @@ from argparse import SUPPRESS, Namespace
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Event, Thread
+from threading import Event
 from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict
@@ -24,6 +24,7 @@ from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_
 from relet.errors import StoreUnavailable
 from relet.records.output import safe_text
 from relet.runtime.cluster_file import FILE, TABLE
+from relet.runtime.threads import Thread
 from relet.runtime.version import __version__
 from relet.settings import Settings
 from relet.settings.sources import project_dir

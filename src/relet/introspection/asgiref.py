@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, MutableMapping
-from threading import Thread, current_thread
+from threading import current_thread
 from typing import Any, cast
 
 from relet.introspection.frames import package_of, stack_from
+from relet.runtime.threads import Thread
 
 _BLOCKING_FUNCTIONS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
 """The functions in which a thread blocks while it waits for a future, an event, a queue or another thread."""

@@ -149,7 +149,7 @@ def unregister_pools(connection: Any) -> None:
 
 def applications() -> list[Any]:
     """Return the Celery objects of this process."""
-    return [app for ref in tuple(_state._apps.data) if (app := ref()) is not None]  # Other threads may add some.
+    return [app for ref in _state._apps.data.copy() if (app := ref()) is not None]  # Other threads may add some.
 
 
 def known_broker_url(celery: Any) -> Any:

@@ -22,7 +22,7 @@ def forget_exit_handlers() -> None:
     cast("Any", atexit)._clear()
 
 
-def executor_threads() -> set[threading.Thread]:
+def executor_threads() -> set[threading.Thread]:  # noqa: TID251  any thread
     """Return the threads of every `ThreadPoolExecutor`."""
     return set(getattr(sys.modules.get("concurrent.futures.thread"), "_threads_queues", ()))
 

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Generator, Hashable, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
-from threading import Thread
 from typing import Any
 
 from relet.formats.redact import redact
@@ -20,6 +19,7 @@ from relet.logs.messages import level_of, template_for
 from relet.logs.redaction import attach_error
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import ProcessLock
+from relet.runtime.threads import Thread
 
 BURST = 20
 """The maximum number of log lines per second for an event type such as "job failed".

@@ -19,6 +19,7 @@ from typing import Any, Generic, Protocol, TextIO, TypeVar, cast
 
 from relet.logs import get_logger
 from relet.logs.formatters import JobContext, JsonFormatter, PrettyFormatter
+from relet.runtime.threads import Thread
 
 MAX_QUEUED_LINES = 10_000
 
@@ -76,7 +77,7 @@ def enable_own_loggers() -> None:
 
     By default, `dictConfig` disables all existing loggers, which would hide every failure.
     """
-    for name, logger in tuple(logging.root.manager.loggerDict.items()):
+    for name, logger in logging.root.manager.loggerDict.copy().items():
         if name.partition(".")[0] == "relet" and isinstance(logger, logging.Logger):
             logger.disabled = False
 
@@ -108,7 +109,7 @@ class LineWriter(Generic[Line]):
         self._dropped = 0
         self._wake = threading.Condition()
         self._closing = False
-        self._thread = threading.Thread(target=self._run, name="relet-log", daemon=True)
+        self._thread = Thread(target=self._run, name="relet-log", daemon=True)
         self._thread.start()
 
     def add(self, line: Line) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from threading import Thread
 
 from relet.formats.textsafe import describe
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.port.pending_work import PendingWork

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing, suppress
-from threading import Thread
 
 from relet.errors import StoreError
 from relet.records.cluster import ClusterHealth, is_degraded
 from relet.runtime.clock import SECOND
+from relet.runtime.threads import Thread
 from relet.store.node_status import has_several_nodes, query_nodes
 from relet.store.open import is_postgres
 from relet.store.port.store import Store

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
-from threading import Condition, Lock, Thread
+from threading import Condition, Lock
 from typing import NamedTuple
 
 from relet.errors import StoreError
@@ -15,6 +15,7 @@ from relet.maintain.schedules import FireSchedules
 from relet.maintain.tasks import BATCH_PAUSE_US, EXIT_CAUSE_WAIT_US, MaintenanceTask, Promote, Reclaim, ReclaimLocal
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Rng
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity, mark_worker_thread
 from relet.store.db.quarantine import Quarantine
 from relet.store.port.isolation import Isolation

@@ -5,7 +5,6 @@ An operator may silence a problem. Changing where alerts go requires the admin r
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated
 
 import msgspec
@@ -32,6 +31,7 @@ from relet.rules.monitoring.alert_destination import (
 from relet.rules.monitoring.alerts import Alert
 from relet.rules.monitoring.severity import Severity
 from relet.rules.webhooks.webhook import NAME_BYTES
+from relet.runtime.threads import ThreadPoolExecutor
 
 Address = Annotated[str, msgspec.Meta(max_length=2_000)]
 

@@ -6,7 +6,6 @@ An ordinary lock that another thread holds during a fork stays locked forever in
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from threading import RLock
 from typing import TYPE_CHECKING, Any
@@ -26,12 +25,15 @@ class ProcessLock:
         return self._locks.get(pid) or self._locks.setdefault(pid, RLock())
 
 
-if TYPE_CHECKING or sys.version_info >= (3, 12):
-    from functools import cached_property  # noqa: TID251  from 3.12 on it has no lock
+if TYPE_CHECKING:
+    from functools import cached_property  # noqa: TID251  type checkers know only the standard one
 else:
 
     class cached_property:  # noqa: N801  it has the name of the standard decorator that it replaces
-        """A replacement for `functools.cached_property`, which in Python 3.11 shares one lock between all instances."""
+        """A replacement for `functools.cached_property`. Threads that compute the value at once all get the first one.
+
+        The standard one shares a lock between all instances in Python 3.11, and later gives each thread its own value.
+        """
 
         def __init__(self, compute: Callable[[Any], Any]) -> None:
             self.func = compute

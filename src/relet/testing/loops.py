@@ -6,10 +6,10 @@ import asyncio
 import contextvars
 import inspect
 from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any, TypeVar
 
+from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.connections.caller import loop_runs_here
 from relet.store.external_tx.django import ASYNC_ORM, has_django
 

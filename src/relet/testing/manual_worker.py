@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextvars
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from threading import Lock
 from typing import Any, cast
@@ -25,6 +24,7 @@ from relet.job.settlement import RunTiming, Settle, SettleAnswer
 from relet.job.steps import CHECKPOINT_NAME, StepRow
 from relet.maintain.late_jobs import SEARCH_PAGE, backlogs_behind
 from relet.runtime.clock import Clock, Rng
+from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store

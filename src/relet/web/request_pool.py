@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable, Generator, Hashable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from queue import LifoQueue
@@ -18,6 +18,7 @@ from typing import TypeVar
 from relet.app import App
 from relet.errors import StoreError, StoreUnavailable
 from relet.runtime.clock import SECOND
+from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.port.store import Store
 from relet.web.decryption import DecryptionGuard
 from relet.web.response_cache import ResponseCache

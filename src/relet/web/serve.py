@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import ceil
-from threading import Event, Thread
+from threading import Event
 from types import FrameType
 
 import uvicorn
@@ -26,6 +26,7 @@ from relet.operations import tokens
 from relet.operations.visitor import Role
 from relet.runtime.clock import SECOND, jitter
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
 from relet.web.forwarding import is_loopback
 from relet.web.proxy import ProxyMiddleware, parse_root_path

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import itemgetter
-from threading import Thread
 from uuid import UUID
 
 from relet.formats.textsafe import describe, stack_of
@@ -19,6 +18,7 @@ from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
+from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.notifier import Notifier
 from relet.store.port.store import Store

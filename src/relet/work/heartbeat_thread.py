@@ -8,9 +8,9 @@ it cancels the maintenance thread's statement.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from threading import Thread
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ from relet.errors import StoreError
 from relet.formats.textsafe import describe, stack_of
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter, ignore
+from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
@@ -119,7 +120,7 @@ class HeartbeatThread:
         self._end_cause: str | None = None
         self._command = ""
         """The last known command for this worker: "drain", "stop" or ""."""
-        self._shutdown_mode = ""
+        self._shutdown_mode: deque[str] = deque(maxlen=1)
         """The shutdown mode ("drain" or "stop") that this worker has entered and still has to publish in the store."""
         self._thread = Thread(target=self._serve, name="relet-heartbeat", daemon=True)
         heartbeat.is_busy = lambda: bool(runner.runs)
@@ -145,7 +146,7 @@ class HeartbeatThread:
 
     def announce_shutdown(self, command: str) -> None:
         """Publish that the worker has begun to drain or stop, so that operators see it immediately."""
-        self._shutdown_mode = command
+        self._shutdown_mode.append(command)
         self._wake.set()
 
     def finish(self, cause: str, timeout_us: int) -> bool:
@@ -192,7 +193,7 @@ class HeartbeatThread:
             self._check_requested = False
             self.heartbeat.renew_now()
         if self._shutdown_mode and self.session_id is not None:
-            command, self._shutdown_mode = self._shutdown_mode, ""
+            command = self._shutdown_mode.pop()
             self._call(HeartbeatStep.LISTEN, lambda: self._publish_shutdown(command))
         if self.session_id is not None and self._runner.session != self.session_id:
             self.heartbeat.lose(
@@ -279,7 +280,7 @@ class HeartbeatThread:
         assert session_id is not None
         store = self._connection.store
         runs = self._runner.runs
-        before = tuple(runs)
+        before = tuple(runs.copy())
         sent_at = self._clock.steady()
         renews = step is HeartbeatStep.RENEW
         if renews:

@@ -22,7 +22,7 @@ class LeaseExpiry:
         self._runner = runner
         self._heartbeat = heartbeat
         self._is_overdue = False
-        heartbeat.has_unrepeatable_runs = lambda: any(map(self.is_unrepeatable, tuple(runner.runs.values())))
+        heartbeat.has_unrepeatable_runs = lambda: any(map(self.is_unrepeatable, runner.runs.copy().values()))
 
     def check(self, now: int) -> int | None:
         """Stop the runs that must not go on. Return the next deadline, if there is one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Event
 from typing import Protocol
 
 from relet.errors import ReletError, SettingsError, StoreError, UsageError
@@ -13,6 +13,7 @@ from relet.formats.textsafe import describe
 from relet.maintain.outbox import OutboxRelay
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import timedelta
 from queue import Empty, SimpleQueue
-from threading import Thread, current_thread, main_thread
+from threading import current_thread, main_thread
 from types import FrameType
 from typing import Any, Protocol
 
@@ -18,6 +18,7 @@ from relet.formats.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
 from relet.runtime.clock import SECOND, Clock, SystemClock
 from relet.runtime.platform.greenlets import was_patched_too_late
+from relet.runtime.threads import Thread
 from relet.work.system import announcement
 
 FOREVER = timedelta(microseconds=MAX_US)

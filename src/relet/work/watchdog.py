@@ -7,11 +7,11 @@ blocked event loop, and returns freed memory.
 from __future__ import annotations
 
 from collections.abc import Callable
-from threading import Thread
 
 from relet.formats.textsafe import describe, stack_of
 from relet.runtime.clock import MS, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
+from relet.runtime.threads import Thread
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.thread_pool import ThreadPool
 from relet.work.lease_expiry import LeaseExpiry

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from threading import Event, Thread
+from threading import Event
 from uuid import UUID
 
 from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
@@ -32,6 +32,7 @@ from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Ids, SystemClock,
 from relet.runtime.events import Emitter, silent, tee
 from relet.runtime.platform.host import rss_bytes
 from relet.runtime.platform.processes import refusal, wait_interruptibly
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Store
@@ -563,7 +564,7 @@ class Worker(WorkerContextManager):
         running = self._started and not self._stopped.is_set()
         if not self._started:
             return WorkerStatus(settings.worker, False, 0, settings.slots, settings.lease_us / SECOND, (), *NOT_STARTED)
-        runs = tuple(self._runner.runs)
+        runs = self._runner.runs.copy()
         consumer = self._consumer_thread.consumer
         heartbeat = self._heartbeat_thread.heartbeat
         now = self._clock.steady()

@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
 from contextvars import ContextVar
-from threading import Condition, Thread
+from threading import Condition
 from typing import Any
 
 from relet.app.admin.base import AdminApp
@@ -27,6 +27,7 @@ from relet.job.outcome import BreakerOpen, RetryLater
 from relet.rules.limits.breaker import Breaker, BreakerFacts, BreakerState, record_outcomes, wait_us
 from relet.runtime.clock import FAR_PAST, MS, SECOND, jitter
 from relet.runtime.forksafe import ProcessLock
+from relet.runtime.threads import Thread
 from relet.store.port import values
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store

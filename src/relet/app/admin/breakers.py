@@ -161,7 +161,7 @@ class Breakers:
         Relet saves the outcome of each `with app.breaker(…)` block in the background, usually within milliseconds. Call
         `flush` if you need the outcomes to be in the database before you continue.
         """
-        for calls in tuple(self._calls.values()):
+        for calls in self._calls.copy().values():
             calls.flush()
 
     def __iter__(self) -> Iterator[Circuit]:

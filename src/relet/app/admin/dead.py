@@ -9,7 +9,7 @@ import inspect
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
-from threading import Lock, Thread
+from threading import Lock
 from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
@@ -27,6 +27,7 @@ from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.python import iterate_items, run_and_count, run_operation
 from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
+from relet.runtime.threads import Thread
 from relet.store.external_tx.django import close_connections
 from relet.store.port.page import MAX_PAGE_SIZE
 

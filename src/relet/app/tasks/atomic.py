@@ -10,7 +10,6 @@ import copy
 import functools
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, nullcontext, suppress
-from threading import Thread
 from typing import Any, NamedTuple, Protocol, cast
 
 from relet.app.binding import Binding, BoundTransaction, bind_transaction
@@ -25,6 +24,7 @@ from relet.job.job import Claim
 from relet.job.outcome import Reject, Snooze
 from relet.logs import get_logger
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, jitter
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction

@@ -10,12 +10,12 @@ import functools
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, cast
 
 from relet.codec import HintError, hints_of
 from relet.job.outcome import Reject
+from relet.runtime.threads import ThreadPoolExecutor
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop

@@ -18,6 +18,7 @@ import wasmtime
 
 from relet.app.wasm.compiled import BUILD_ADVICE, Program, one_line
 from relet.errors import ModuleFailed
+from relet.runtime.threads import Thread
 
 POLL_SECONDS = 0.02
 TABLES = 4
@@ -101,7 +102,7 @@ class Sandbox:
         Also raises Trapped and ModuleFailed. In every case, the module has stopped when this method ends.
         """
         with self._engine, self._program, self._new_store() as store, self._new_linker(imports) as linker:
-            thread = threading.Thread(target=self._execute, args=(store, linker), name="relet-wasm", daemon=True)
+            thread = Thread(target=self._execute, args=(store, linker), name="relet-wasm", daemon=True)
             thread.start()
             try:
                 while request := self._next_request(check):

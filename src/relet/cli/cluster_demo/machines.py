@@ -12,7 +12,6 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from threading import Thread
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 from uuid import UUID
@@ -23,6 +22,7 @@ from relet.app import App
 from relet.errors import StoreError, StoreUnavailable, UsageError
 from relet.records.cluster import ClusterHealth
 from relet.runtime.clock import MS, SystemClock, pause, secret
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.cluster.config import NODES, NodeAddress
 from relet.store.cluster.etcd_process import DIE_WITH_PARENT

@@ -10,10 +10,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapp
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from threading import Event, Thread
+from threading import Event
 
 from relet.runtime.clock import MS, SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.settings.envfile import read_env_file
 from relet.supervise.control import Answer, Reload
 

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from threading import Event, Thread
+from threading import Event
 
 from relet.cli.output import Output
 from relet.cli.processes.up_logs import ConsolePrinter
 from relet.errors import StoreError
 from relet.runtime.clock import MS, SystemClock, pause
+from relet.runtime.threads import Thread
 from relet.store.cluster.config import Cluster, locate
 from relet.store.cluster.etcd_process import find_etcd
 from relet.store.cluster.local import NodeProcess

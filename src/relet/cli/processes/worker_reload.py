@@ -7,13 +7,14 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from threading import Event, Thread
+from threading import Event
 
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.errors import UsageError
 from relet.runtime.clock import MS, SystemClock, pause
 from relet.runtime.platform.processes import refusal
+from relet.runtime.threads import Thread
 
 CHECK_INTERVAL_US = 100 * MS
 

@@ -32,7 +32,7 @@ def load_operator_limits(bridge: Bridge) -> None:
     app = bridge.app
     app._operator_limits = {
         name: limit
-        for name, task in (tuple(app.tasks.items()) if names else ())
+        for name, task in (app.tasks.copy().items() if names else ())
         if task._spec.is_adapted and not task._spec.limits and (limit := _limit_name(name)) in names
     }
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from threading import Event, Thread
+from threading import Event
 from typing import Any
 
 from relet.contrib.celery.beat import HostedBeat
@@ -15,6 +15,7 @@ from relet.contrib.celery.limits import load_operator_limits
 from relet.contrib.celery.schedules import own_scheduler
 from relet.errors import StoreError, StoreUnavailable
 from relet.logs import get_logger
+from relet.runtime.threads import Thread
 from relet.work.cleanup.libraries import close_thread_connections
 
 POLL_SECONDS = 0.5

@@ -9,12 +9,13 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future
 from contextvars import Context
-from threading import Thread
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponse, HttpResponseBase, HttpResponseRedirect, StreamingHttpResponse
+
+from relet.runtime.threads import Thread
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Scope

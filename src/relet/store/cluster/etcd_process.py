@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from shutil import which
-from threading import Thread
 from typing import NamedTuple
 
 from relet.errors import SettingsError
+from relet.runtime.threads import Thread
 from relet.store.cluster.config import Cluster
 from relet.store.cluster.etcd import QUOTA_BYTES
 from relet.store.cluster.folder import NodeFolder

@@ -12,12 +12,12 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
-from threading import Thread
 from typing import Self, TypeVar
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.runtime.cluster_file import FILE, TABLE
+from relet.runtime.threads import Thread
 from relet.store.cluster import maintenance, members
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.config import NODES, locate, read
@@ -169,7 +169,7 @@ class LocalCluster:
         clock = SystemClock()
         deadline = clock.steady() + READY_TIMEOUT_US
         while not (result := poll()):
-            if clock.steady() > deadline or not all(member.is_running for member in tuple(self.running.values())):
+            if clock.steady() > deadline or not all(member.is_running for member in self.running.copy().values()):
                 summary = "; ".join(
                     f"node {node} {member.obstacle or 'is running'}" for node, member in self.statuses().items()
                 )

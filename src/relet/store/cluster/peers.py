@@ -10,12 +10,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from shutil import copyfileobj
 from ssl import SSLContext
-from threading import Thread
 from typing import TypeVar
 
 import msgspec
 
 from relet.runtime.clock import MINUTE, SECOND, SystemClock
+from relet.runtime.threads import Thread
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES, Cluster, NodeAddress
 from relet.store.cluster.log import NoAnswer

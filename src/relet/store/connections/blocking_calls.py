@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import copy_context
-from threading import Lock, Thread, get_ident
+from threading import Lock, get_ident
 from typing import Protocol, TypeVar
 
+from relet.runtime.threads import Thread
 from relet.store.connections.caller import act_for, caller_id
 
 T = TypeVar("T")

@@ -9,10 +9,11 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import Context
-from threading import Condition, Lock, Thread
+from threading import Condition, Lock
 from typing import NamedTuple
 
 from relet.runtime.clock import MS, SECOND, Clock
+from relet.runtime.threads import Thread
 
 FIRST_INTERVAL_US = 3 * MS
 SHORT_INTERVAL_US = 10 * MS

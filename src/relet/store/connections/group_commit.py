@@ -93,7 +93,7 @@ class EnqueueRequest:
 
     def wake(self) -> bool:
         """Wake the waiting caller. Returns False if the caller is not asleep."""
-        waiter, self.waiter = self.waiter, None
+        waiter = self.waiter  # Only the caller clears it, because it may already be sleeping on a new lock.
         if waiter is not None:
             with suppress(RuntimeError):  # Two threads may wake the caller at once.
                 waiter.release()

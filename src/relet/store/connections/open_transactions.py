@@ -125,7 +125,7 @@ class OpenTransactions:
         this_thread = get_ident()
         if any(
             thread == this_thread and other.location == waiting.location
-            for other, thread in tuple(self._owner_threads.items())
+            for other, thread in self._owner_threads.copy().items()
         ):
             deadlock_error = EventLoopDeadlock if in_async_task() and not in_transaction() else SelfDeadlock
             raise deadlock_error(
@@ -144,7 +144,7 @@ class OpenTransactions:
         """Return the error message for a connection that timed out waiting for the write lock."""
         held_by_this_process = any(
             other.location == waiting.location and other is not waiting and other.in_long_transaction
-            for other in tuple(self._owner_threads)
+            for other in self._owner_threads.copy()
         )
         advice = (
             "The lock is held by a transaction of this process: app.transaction(), or a task's ctx.transaction(), "
@@ -167,7 +167,7 @@ class OpenTransactions:
         this_thread = self._forking_thread = get_ident()
         until = self._clock.steady() + FORK_TIMEOUT_US
         while (
-            any(thread != this_thread for thread in tuple(self._owner_threads.values()))
+            any(thread != this_thread for thread in self._owner_threads.copy().values())
             and self._clock.steady() < until
         ):
             pause(FORK_POLL_US)
@@ -180,7 +180,7 @@ class OpenTransactions:
         self._forking_thread, self._forking = 0, Lock()
         open_at_fork, self._owner_threads = self._owner_threads, {}
         self._locked_by_parent |= {other.location for other in open_at_fork if other.location}
-        for connection in tuple(self._registered):
+        for connection in list(self._registered):
             with suppress(Exception):
                 connection.close()
 

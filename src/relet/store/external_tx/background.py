@@ -12,10 +12,10 @@ from collections.abc import Generator, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from queue import SimpleQueue
-from threading import Thread
 from typing import Any, NamedTuple
 
 from relet.runtime.clock import SECOND
+from relet.runtime.threads import Thread
 from relet.store.db.call_timer import steady
 from relet.store.external_tx.application import ApplicationDatabase, Sql
 

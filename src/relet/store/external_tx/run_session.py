@@ -11,13 +11,13 @@ from __future__ import annotations
 import os
 from collections.abc import Generator
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
-from threading import Thread
 from typing import Any
 
 from relet.introspection import asyncpg
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND, pause
 from relet.runtime.forksafe import ProcessLock
+from relet.runtime.threads import Thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US
 from relet.store.external_tx.application import ApplicationDatabase, AtomicTransaction
 from relet.store.external_tx.background import BackgroundConnector

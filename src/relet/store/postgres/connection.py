@@ -7,7 +7,6 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from math import ceil
 from selectors import DefaultSelector
-from threading import Thread
 from typing import Any, Literal, NamedTuple, TypeVar
 
 import psycopg
@@ -20,6 +19,7 @@ from psycopg.rows import tuple_row
 from relet.errors import SettingsError
 from relet.introspection import psycopg as psycopg_internals
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, SystemClock, pause, secret
+from relet.runtime.threads import Thread
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.db.call_timer import LOCK_TIMEOUT_US, REPLY_TIMEOUT_US, current_timer
 from relet.store.postgres.address import Address

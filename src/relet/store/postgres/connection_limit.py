@@ -14,11 +14,12 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from threading import Condition, Thread
+from threading import Condition
 from typing import Literal, NamedTuple, Protocol, Self
 from weakref import WeakSet
 
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, SECOND
+from relet.runtime.threads import Thread
 from relet.store.connections.caller import loop_runs_here
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.db_connection import EventLoopDeadlock, NoFreeConnection

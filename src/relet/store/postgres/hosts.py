@@ -13,12 +13,13 @@ import os
 from collections.abc import Generator
 from contextlib import closing, contextmanager
 from functools import cache, lru_cache
-from threading import Condition, Thread
+from threading import Condition
 from typing import NoReturn
 
 import psycopg
 
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock
+from relet.runtime.threads import Thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
@@ -12,6 +11,7 @@ from typing import Any
 import psycopg
 
 from relet.runtime.clock import SystemClock
+from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.port.nodes import NodeRole, NodeRow, NodeStatusReport
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, probe

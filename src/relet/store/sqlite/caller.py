@@ -18,6 +18,7 @@ from typing import Any
 
 from relet.introspection.aiosqlite import unwrap_aiosqlite
 from relet.introspection.heap import live_instances
+from relet.runtime.threads import Thread
 from relet.store.connections.caller import caller_id
 from relet.store.connections.proxies import without_proxies
 
@@ -145,7 +146,7 @@ def _is_thread_bound(connection: sqlite3.Connection) -> bool:
             # The error means either "wrong thread" or "connection closed". An open transaction rules out the latter.
             refused.append(_in_transaction(connection))
 
-    thread = threading.Thread(target=probe)
+    thread = Thread(target=probe)
     thread.start()
     thread.join()
     return any(refused)

@@ -152,7 +152,7 @@ class Libraries:
             self._hooked = True
             sys.addaudithook(self._on_audit_event)
             register_at_fork(after_in_child=self._reset_lock)
-            ForkLockHandlers(lambda: [path for path, file in tuple(self._files.items()) if file.shared])
+            ForkLockHandlers(lambda: [path for path, file in self._files.copy().items() if file.shared])
 
     def _reset_lock(self) -> None:
         """Replace the lock in a forked child, where the thread that may have held it no longer exists."""
@@ -190,7 +190,7 @@ class Libraries:
         """Return the known store file that `path` is a hard link to, if any."""
         with suppress(OSError):
             stat = Path(path).stat()
-            for name, file in tuple(self._files.items()):
+            for name, file in self._files.copy().items():
                 with suppress(OSError):
                     if os.path.samestat(stat, Path(name).stat()):
                         return file
@@ -205,7 +205,7 @@ def _switch_to_sqlite3(file: _StoreFile, path: str) -> None:
     """Mark the file as used by `sqlite3`, and close all apsw connections to it."""
     file.shared = True
     listen_to_pools()
-    for holder in tuple(file.holders):
+    for holder in list(file.holders):
         if why_file_is_busy := holder.close_between_transactions(SWITCH_TIMEOUT_S):
             raise sqlite3.OperationalError(f"{path} cannot be opened with sqlite3 right now: {why_file_is_busy}")
         file.holders.discard(holder)

@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Generator
 from contextlib import closing, contextmanager, suppress
-from threading import Event, Thread
+from threading import Event
 
 from relet.errors import StoreError
 from relet.runtime.clock import MS, SECOND
+from relet.runtime.threads import Thread
 from relet.store.port.store import Store
 from relet.work.system.wakeup import Wake
 

@@ -96,7 +96,7 @@ class ProcessState:
         random.seed()  # A seed set by this job would give later jobs the same "random" values.
         return self._unrestorable == _unrestorable_state() and not self.threads() and not has_children()
 
-    def threads(self) -> list[threading.Thread]:
+    def threads(self) -> list[threading.Thread]:  # noqa: TID251  any thread
         """Return the non-daemon threads that the job left running.
 
         Threads of a `ThreadPoolExecutor` are left out, because they are only waiting for work.

@@ -66,7 +66,7 @@ class SessionTracker:
     def _still_open(self, error: BaseException | None) -> list[Session]:
         """Return the sessions that are still in a transaction begun by this run, and warn about uncommitted changes."""
         sessions: list[Session] = []
-        for session, began in tuple(self.open.items()):
+        for session, began in list(self.open.items()):
             transaction = session.get_transaction()
             if transaction is None or id(transaction) != began.number or _has_outer_transaction(session):
                 continue

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from threading import Thread
 from typing import Any
+
+from relet.runtime.threads import Thread
 
 
 class TaskThread(Thread):

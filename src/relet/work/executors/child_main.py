@@ -19,7 +19,7 @@ from functools import cache, partial
 from math import ceil
 from queue import SimpleQueue
 from socket import socket
-from threading import Lock, Thread, get_ident
+from threading import Lock, get_ident
 from types import FrameType
 from typing import Any, TypeVar, cast
 
@@ -30,6 +30,7 @@ from relet.job.job import ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.logs.output import print_at_once
 from relet.runtime.clock import FAR_PAST, MS, SECOND, SystemClock, jitter, pause
+from relet.runtime.threads import Thread
 from relet.store.open import open_store, working_folder
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction

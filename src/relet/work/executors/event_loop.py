@@ -8,16 +8,17 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Coroutine, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
 from queue import SimpleQueue
-from threading import Event, Thread
+from threading import Event
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
+from relet.runtime.threads import Thread, ThreadPoolExecutor
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.current import RUNNING
 from relet.work.cleanup.task_thread import TaskThread

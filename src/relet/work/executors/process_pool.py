@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from logging import root as root_logger
-from threading import Thread
 from typing import TYPE_CHECKING
 
 from relet.app.tasks.task import AnyTask
@@ -21,6 +20,7 @@ from relet.job.job import SOLO_SUSPICIONS
 from relet.job.outcome import Ended, Outcome
 from relet.runtime.clock import SECOND, Clock, pause
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.store.open import working_folder
 from relet.work.executors.child_process import IMPORT_TIMEOUT_US, ChildBounds, ChildProcess, spawn

@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from threading import Thread, current_thread
+from threading import current_thread
 from typing import TYPE_CHECKING, cast
 
 from relet.app.tasks.awaitables import set_result_awaiter
 from relet.context.context import enter
+from relet.runtime.threads import Thread
 from relet.work.cleanup.libraries import close_thread_connections, has_sqlalchemy
 from relet.work.cleanup.task_thread import TaskThread
 from relet.work.runs.continuous import run_passes
@@ -150,6 +151,6 @@ class ThreadPool:
         """Stop the idle threads. Busy threads end with the process."""
         for _ in range(len(self._threads)):
             self._waiting.put(None)
-        for thread in tuple(self._threads):
+        for thread in self._threads.copy():
             if thread not in self._busy:
                 thread.join(0.5)

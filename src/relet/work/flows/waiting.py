@@ -120,7 +120,7 @@ class Waiter(ABC):
 
         No step is lost, because the worker still saves the steps before it saves the flow's result.
         """
-        for key in tuple(self._sent) if self._run.stop is not None else ():
+        for key in self._sent.copy() if self._run.stop is not None else ():
             self._answered(key, Recorded())
 
     @abstractmethod

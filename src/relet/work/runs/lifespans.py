@@ -10,11 +10,12 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Event
 from typing import Any, Protocol
 
 from relet.app.tasks.hooks import Hook, HookScope
 from relet.logs import get_logger
+from relet.runtime.threads import Thread
 
 _LOG = get_logger("relet.hooks")
 

@@ -80,7 +80,7 @@ class Runner:
         self.field_check = FieldCheck()
         self.max_silence_us = 0
         self.runs: dict[ClaimKey, Run] = {}
-        self._fork_handlers = ForkHandlers(lambda: tuple(self.runs.values()))
+        self._fork_handlers = ForkHandlers(lambda: self.runs.copy().values())
         self.ended: deque[tuple[bytes, Settle] | SettledElsewhere] = deque()
         """The outcomes of finished jobs, waiting to be handled by `ConsumerThread`."""
         self.notes: deque[JobUpdate] = deque()
@@ -156,7 +156,7 @@ class Runner:
     def stop_lost(self, session_id: bytes, reason: str, spare: Callable[[Run], bool] = lambda _: False) -> None:
         """Stop the runs of a lease that is lost or about to expire, except those for which `spare` returns True."""
         stop = RunStop(Ended.RELEASE, f"the worker lost its lease: {reason}", lost=True)
-        for run in tuple(self.runs.values()):
+        for run in self.runs.copy().values():
             if run.session_id == session_id and not spare(run):
                 self.stop(run, stop, self._cancel_grace_us)
 
@@ -272,12 +272,12 @@ class Runner:
     def stop_gracefully(self, reason: str) -> None:
         """Ask all of this worker's jobs, including any that start later, to stop once their current work is done."""
         self._graceful_stop_reason = reason
-        for run in tuple(self.runs.values()):
+        for run in self.runs.copy().values():
             run.stop_gracefully(reason)
 
     def cancel(self, job_id: bytes, reason: str, grace_us: int) -> None:
         """Stop the run of a job that was cancelled. Safe to call more than once, or if the job is not running here."""
-        for run in tuple(self.runs.values()):
+        for run in self.runs.copy().values():
             if run.claim.job_id == job_id:
                 self.stop(run, RunStop(Ended.CANCEL, reason), grace_us)
 
@@ -298,7 +298,7 @@ class Runner:
 
     def with_flags(self, flags: int) -> list[Run]:
         """Return the running jobs that have any of these flags, such as `Flag.FLOW`. With 0, return them all."""
-        return [run for run in tuple(self.runs.values()) if not flags or run.claim.flags & flags]
+        return [run for run in self.runs.copy().values() if not flags or run.claim.flags & flags]
 
     def unreported_passes(self) -> list[Passes]:
         """Return each continuous job's count of successful calls that is not yet saved to the database.
@@ -306,7 +306,7 @@ class Runner:
         A continuous job (`continuous=True`) calls its task's function in a loop.
         """
         unreported: list[Passes] = []
-        for key, run in tuple(self.continuous.items()):
+        for key, run in self.continuous.copy().items():
             pace = run.pace
             fire = run.options.fire
             if pace is not None and fire is not None and (count := pace.completed - pace.reported):
@@ -334,7 +334,7 @@ class Runner:
         Return the time at which to call again, or None if no job has a timer.
         """
         soonest: int | None = None
-        for key, timer in tuple(self.timers.items()):
+        for key, timer in self.timers.copy().items():
             if key not in self.runs:
                 self.timers.pop(key, None)
             elif timer.is_obsolete:

@@ -10,11 +10,11 @@ import os
 from collections.abc import Callable, MutableMapping
 from contextlib import suppress
 from socket import socket
-from threading import Thread
 from typing import Protocol
 
 from relet.errors import UsageError
 from relet.runtime.clock import SECOND, pause
+from relet.runtime.threads import Thread
 from relet.work.supervised.protocol import VARIABLE, Drain, Order, Report, StopWorker, orders
 from relet.work.system.fork_safety import at_fork, redirect_to_null
 from relet.work.system.framing import FrameDecoder, frame

@@ -6,11 +6,12 @@ import os
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import timedelta
-from threading import Lock, Thread
+from threading import Lock
 from typing import Any
 
 from relet.errors import StoreError
 from relet.formats.duration import MAX_US
+from relet.runtime.threads import Thread
 from relet.runtime.version import __version__
 from relet.store.port.store import Store
 from relet.work.supervised.client import SupervisorClient

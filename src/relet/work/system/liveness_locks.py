@@ -77,7 +77,7 @@ class LivenessLocks:
 
     def close(self) -> None:
         """Release all locks of this process."""
-        for session_id in tuple(self._held):
+        for session_id in self._held.copy():
             self.release(session_id)
 
     def free(self) -> list[bytes]:

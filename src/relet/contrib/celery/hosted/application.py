@@ -24,7 +24,7 @@ def switch_over(app: Any) -> None:
     app.join_relet(store, declared_class)
     if not isinstance(tasks := task_registry(app), TaskRegistry):
         _add_base(tasks, TaskRegistry)
-        for name, task in tuple(tasks.items()):
+        for name, task in tasks.copy().items():
             tasks[name] = task
     # Celery creates its loader when it first reads a setting, which may be in `app.control`.
     if (control := control_being_created(app)) is not None:

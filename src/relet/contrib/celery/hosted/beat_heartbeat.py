@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from threading import Thread
 from typing import Any
 
 from relet.contrib.celery.bridge import OUTAGES, Bridge
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND, Clock, pause
+from relet.runtime.threads import Thread
 from relet.store.port.alerts import BEAT_RECORD_US
 
 

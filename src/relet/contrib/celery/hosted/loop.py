@@ -70,7 +70,7 @@ class Loop:
 
     def close(self) -> None:
         self.is_closed = True
-        for waiter in tuple(self.waiters):
+        for waiter in self.waiters.copy():
             waiter.set()
 
 

@@ -126,7 +126,7 @@ class Transport(sending.Transport):
 
     def poll(self) -> None:
         """Fetch the new messages of all queues."""
-        for queue, (subscription, pattern) in tuple(self.bindings.items()):
+        for queue, (subscription, pattern) in self.bindings.copy().items():
             for message in subscription.receive():
                 if not fnmatchcase(message["properties"]["delivery_info"]["routing_key"], pattern):
                     continue
@@ -156,7 +156,7 @@ class Transport(sending.Transport):
     def _await_message(self, timeout_us: int | None) -> None:
         clock = self.client.transport_options["bridge"].app._real_clock
         deadline = FAR_FUTURE if timeout_us is None else clock.steady() + timeout_us
-        seconds = REPLY_POLL_SECONDS if any(".reply." in queue for queue in self.bindings) else POLL_SECONDS
+        seconds = REPLY_POLL_SECONDS if any(".reply." in queue for queue in self.bindings.copy()) else POLL_SECONDS
         while not self._received:
             if (left_us := deadline - clock.steady()) < 0:
                 raise socket.timeout  # noqa: UP041  kombu's convention

@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from threading import Thread
 
 import apsw
 
 from relet.errors import SchemaMismatch, StoreFull
 from relet.runtime.clock import MINUTE, SECOND, pause
+from relet.runtime.threads import Thread
 from relet.store.cluster.etcd import Etcd, KeyEvent, KeyValue, delete, get_metadata, prefix_range
 from relet.store.cluster.etcd_log import LOG_KEY, PAGE_REVISIONS, QUEUE_PREFIX, load_entry, read_backlog
 from relet.store.cluster.etcd_process import has_etcd_data

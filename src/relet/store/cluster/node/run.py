@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Event
 
 import apsw
 
 from relet.errors import StoreError
 from relet.runtime.clock import MS, SECOND, SystemClock
 from relet.runtime.events import Emitter
+from relet.runtime.threads import Thread
 from relet.store.cluster.certificates import issue_certificate
 from relet.store.cluster.config import Cluster
 from relet.store.cluster.etcd_process import find_etcd
