@@ -66,7 +66,7 @@ ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
     "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 18),
     "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 7),
     "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 30),
-    "bulk cancel": ("scheduled", with_undo("cancel"), 93),
+    "bulk cancel": ("scheduled", with_undo("cancel"), 96),
     "bulk snooze": ("ready", with_undo("snooze", due="1h"), 88),
     "bulk prioritize": ("scheduled", with_undo("prioritize", priority="high"), 75),
     "bulk retry": ("dead", with_undo("retry"), 84),

@@ -133,7 +133,8 @@ def _restore_jobs(tx: Tx, backups: Mapping[bytes, _Tables]) -> list[bytes]:
 
 def _insert_rows(tx: Tx, table: str, backups: Iterable[_Tables]) -> None:
     rows = [_restore_params(table, cells) for backup in backups for cells in backup.get(table, ())]
-    tx.many(f"restore_{table}", rows)
+    if rows:
+        tx.many(f"restore_{table}", rows)
 
 
 def _restore_params(table: str, cells: list[Any]) -> dict[str, Any]:
