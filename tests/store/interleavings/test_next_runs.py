@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from relet.job.job import After, ParentEnd
+from relet.job.job import After, Options, ParentEnd
 from relet.job.state import State
 from relet.store.port.store import Store
 from tests.store.beds import PostgresBed
@@ -90,6 +90,24 @@ def test_rerun_waits_for_an_open_transaction_that_enqueues_the_same_unique_key(
     assert run_all(store) == [bystander]
     late_producer.commit() if commits else late_producer.roll_back()
     assert run_all(store) == ([late.id, duplicate.id] if commits else [duplicate.id])
+
+
+@pytest.mark.parametrize("tenant", [None, "acme"])
+def test_job_that_replaces_a_next_run_waits_for_the_job_that_did_not_see_that_run(
+    store: Store, other: Store, tenant: str | None
+):
+    first, producer = put_new(store, unique="k"), other.begin()
+    producer.store.enqueue([new(unique="k", on_conflict="replace", after=(After(first),))])
+    second = put_new(store, unique="k", on_conflict="replace")  # It does not see the uncommitted next run.
+    producer.commit()
+    third = put_new(store, on_conflict="replace", options=Options(unique="k", fair=tenant))
+
+    worker = Worker(store)
+    for job_id in (second, third):
+        resolve(store)
+        (claim,) = worker.claim()
+        assert claim.job_id == job_id
+        worker.end(claim)
 
 
 @pytest.mark.parametrize("resolves_first", [True, False])

@@ -44,7 +44,7 @@ from relet.store.db.db_connection import Row
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.dependencies.next_runs import edge_params
-from relet.store.dependencies.stored_keys import key_range, next_key
+from relet.store.dependencies.stored_keys import base_key, key_range, next_key
 from relet.store.dependencies.waits import line_waits_for, waits_for, would_wait_for_itself
 from relet.store.flows.requirement import with_need
 from relet.store.jobs.insert_params import edge_params_of, waiting_params
@@ -113,10 +113,12 @@ def enqueue_unique(job: NewJob, position: int = 0) -> SqlScript[Enqueued]:
     )
 
 
-def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: Sequence[bytes] = ()) -> SqlScript[bool]:
+def _try_insert_with_key(
+    job: NewJob, params: Sequence[dict[str, Any]], ahead: Sequence[bytes] = (), *, must_wait: bool = False
+) -> SqlScript[bool]:
     """Insert the job unless another job has its unique key, and return whether it was inserted.
 
-    `ahead` lists the jobs that must finish before it.
+    `ahead` lists the jobs that must finish before it. With `must_wait`, it starts in the state `waiting` in any case.
     """
     named = {after.parent_id for after in job.after}
     edges = edge_params_of(job) + [edge_params(job.id, run, PREVIOUS_RUN_POSITION) for run in ahead if run not in named]
@@ -126,7 +128,7 @@ def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: S
         params = [row | {"needs": with_need(row["needs"], EVENT_CURSORS)} for row in params]
     yield SqlStep("unique_take", params)
     yield SqlStep("enqueue_job_if_key", params)
-    waits = job.waits or job.flags & Flag.FAIR or ahead
+    waits = job.waits or job.flags & Flag.FAIR or ahead or must_wait
     for name in ("enqueue_waiting",) if waits else ("enqueue_scheduled", "enqueue_ready"):
         yield SqlStep(name, params)
     yield SqlStep("unique_untake", params)
@@ -252,11 +254,13 @@ def _replace_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     yield from consequences([Moved(holder.job_id, flags, State.CANCELLED)], later=True)
     yield from record_uncounted([(holder.job_id, RunResult.CANCELLED)])
     row = waiting_params(job) | unique_key_params(job) | {"key": holder.key}
-    if not (yield from _try_insert_with_key(job, [row], ahead)):
+    # A waiting next run may not depend yet on a job that took the key while the next run was uncommitted.
+    must_wait = holder.state is State.WAITING and holder.key != base_key(holder.key)
+    if not (yield from _try_insert_with_key(job, [row], ahead, must_wait=must_wait)):
         raise Contended(
             f"Another job has just taken the unique key {job.options.unique!r}. Nothing was enqueued. Try again."
         )
-    return NeedsResolving(job.id, True) if ahead else Enqueued(job.id, True)
+    return NeedsResolving(job.id, True) if ahead or must_wait else Enqueued(job.id, True)
 
 
 def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
