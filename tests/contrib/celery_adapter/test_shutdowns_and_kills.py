@@ -62,7 +62,8 @@ def test_what_a_task_reports_during_a_soft_shutdown_stands(shop):
 
 def test_warm_shutdown_saves_a_task_whose_start_was_not_read_yet(shop):
     with shop.worker("-c", "1") as worker:
-        child, _ = value(shop.tasks.process.delay())
+        child, _ = value(first := shop.tasks.process.delay())
+        shop.job(first, "succeeded")  # The child stores its result before it tells the worker that it is free.
         os.kill(child, signal.SIGSTOP)
         try:
             result = shop.tasks.add.delay(1, 2)
