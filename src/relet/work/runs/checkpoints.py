@@ -20,10 +20,11 @@ if TYPE_CHECKING:
     from relet.app import App
 
 _WOULD_SKIP = "A rollback would keep the checkpoint, so the next run would skip that work. Nothing was saved."
-ONE_COMMIT = (
-    "ctx.checkpoint() cannot be used {where}, because those writes commit only when the task returns. "
+UNCOMMITTED_TASK_ERROR = (
+    "ctx.checkpoint() cannot be used {where}, because the task's writes commit only when it returns. "
     f"{_WOULD_SKIP} Commit each piece of work by itself, and call ctx.checkpoint() after the commit."
 )
+"""The error for a task whose only transaction commits when the task returns."""
 
 
 def record_of(app: App, claim: Claim, key: str, value: object, step: StepRow | None) -> StepRecord:
@@ -51,7 +52,7 @@ def load(app: App, job_id: bytes, key: str) -> str | None:
 
 def _refuse_in_other_transaction(app: App) -> None:
     if atomic_transaction() is not None:
-        raise UsageError(ONE_COMMIT.format(where="in an atomic task"))
+        raise UsageError(UNCOMMITTED_TASK_ERROR.format(where="in an atomic task"))
     if (bound := app._binding.get()) is not None and bound.is_active and not bound.own:
         raise UsageError(
             f"ctx.checkpoint() was called inside app.bind(), whose transaction it cannot join. {_WOULD_SKIP} Call it "
