@@ -1,17 +1,21 @@
 """Check what Relet assumes about the internals of SQLAlchemy."""
 
+import inspect
+
 import pytest
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import Column, Integer, MetaData, NullPool, Table, create_engine, event
+from sqlalchemy import Column, Engine, Integer, MetaData, NullPool, Table, create_engine, event, text
 from sqlalchemy.exc import InvalidRequestError
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from relet.introspection.sqlalchemy import (
     add_listener,
     as_if_flushing,
+    as_subclass,
     autobegin,
     binds_of,
+    choose_pools_with,
     drop_listeners,
     engine_isolation_level,
     expire_pool,
@@ -19,6 +23,10 @@ from relet.introspection.sqlalchemy import (
     has_listener,
     pool_limit,
     replace_execution_options,
+    replace_pool,
+    replace_registry,
+    unwatch_close,
+    watch_close,
     with_own_pool,
     wrap_dialect_method,
 )
@@ -157,3 +165,49 @@ def test_listener_can_be_added_while_a_query_is_calling_the_others(has_options):
         assert has_listener(connection, "after_cursor_execute", added)
 
     assert calls == ["other", "other", "added"]
+
+
+def test_engine_connects_through_the_chosen_or_the_replaced_pool(monkeypatch):
+    monkeypatch.setattr(Engine, "raw_connection", inspect.unwrap(Engine.raw_connection))
+    engine, chosen, replaced = (
+        create_engine("sqlite://", connect_args={"timeout": n}, poolclass=NullPool) for n in (1, 2, 3)
+    )
+    choices = iter([chosen.pool, None])
+    choose_pools_with(lambda _engine: next(choices))
+    replace_pool(engine, replaced.pool)
+
+    for timeout in (2000, 3000):
+        with engine.connect() as connection:
+            assert connection.scalar(text("pragma busy_timeout")) == timeout
+
+
+def test_scoped_session_uses_the_replaced_registry():
+    scoped, other = scoped_session(sessionmaker()), scoped_session(sessionmaker())
+    replace_registry(scoped, other.registry)
+
+    assert scoped() is other()
+    assert scoped.info is other.info
+
+
+def test_statements_and_blocks_use_the_subclass_only_in_its_block():
+    engine, session, closed = create_engine("sqlite://", poolclass=NullPool), Session(), []
+    methods = {"get_bind": lambda *_, **__: engine, "close": lambda _: closed.append(True)}
+
+    with as_subclass(session, lambda base: type("Bound", (base,), methods)), session:
+        assert session.scalar(text("select 1")) == 1
+    session.close()
+
+    assert closed == [True]
+
+
+def test_close_is_noticed_before_the_session_discards_its_transaction():
+    scoped, seen = scoped_session(sessionmaker()), []
+    session = scoped()
+    watch_close(session, lambda: seen.append(session.in_transaction()))
+
+    session.begin()
+    scoped.remove()
+    unwatch_close(session)
+    session.close()
+
+    assert seen == [True]

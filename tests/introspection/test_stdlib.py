@@ -10,11 +10,15 @@ from concurrent.futures import ThreadPoolExecutor
 from relet.introspection.stdlib import (
     executor_threads,
     raw_environment,
+    set_exit_code,
     signal_handlers,
 )
 
 EXIT = """
 import atexit, os, threading
+import subprocess
+import sys
+from relet.introspection.stdlib import set_exit_code
 from relet.introspection.stdlib import forget_exit_handlers, run_exit_handlers
 
 atexit.register(print, "forgotten", flush=True)
@@ -26,6 +30,9 @@ os._exit(0)
 """
 HELPERS = """
 from multiprocessing import forkserver
+import subprocess
+import sys
+from relet.introspection.stdlib import set_exit_code
 from relet.introspection.stdlib import multiprocessing_helpers
 
 print(len(multiprocessing_helpers()))
@@ -54,3 +61,12 @@ def test_thread_of_an_executor_is_recognized():
 def test_shortcuts_agree_with_the_public_functions():
     assert raw_environment() == dict(os.environb)
     assert signal_handlers([signal.SIGINT]) == {signal.SIGINT: signal.getsignal(signal.SIGINT)}
+
+
+def test_popen_does_not_wait_for_a_process_whose_exit_code_is_set():
+    with subprocess.Popen(
+        [sys.executable, "-c", "input()"], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as process:
+        set_exit_code(process, 7)
+        assert process.wait() == 7
+        process.returncode = None

@@ -1,1 +1,1 @@
-"""All code that reads stack frames, the heap or another library's private names. See `DESIGN.md`."""
+"""All code that reads stack frames, the heap or a library's private names, or replaces its methods. See `DESIGN.md`."""

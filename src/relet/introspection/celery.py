@@ -1,4 +1,4 @@
-"""The internals of Celery's worker that `relet.contrib.celery` calls in that worker's place.
+"""The internals of Celery's worker that `relet.contrib.celery` calls in that worker's place, or replaces.
 
 Celery and kombu have no type hints, so their public modules are imported here too, as `Any`.
 """
@@ -11,7 +11,7 @@ import signal
 import weakref
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial, wraps
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -330,3 +330,99 @@ def deliver_broadcast(transport: Any, queue: str, message: dict[str, Any]) -> No
     """Pass a stored message to the consumer of this queue, if it still has one."""
     if callback := transport._callbacks.get(queue):
         callback(message)
+
+
+# ── Replacements. Each `around` is called with the usual method, and then with that method's arguments. ──
+def add_base(instance: object, base: type[object]) -> None:
+    """Give an object the behaviour of `base`. Its own class stays in front, so that its overrides still run."""
+    own = type(instance)
+    if not issubclass(own, base):
+        instance.__class__ = base if issubclass(base, own) else type(own.__name__, (own, base), {})
+
+
+def redirect_connections(amqp: Any, connect: Callable[..., Any]) -> None:
+    """Make an application call `connect` in place of `kombu.Connection`."""
+    amqp.Connection = connect
+
+
+def wrap_sending(celery: Any, around: Callable[..., Any]) -> None:
+    """Wrap the function that publishes a task's message. This may be repeated."""
+    amqp = celery.amqp
+    if inspect.isfunction(amqp.send_task_message):
+        amqp.send_task_message = partial(around, amqp.send_task_message)
+
+
+def wrap_backend(
+    backend: Any, *, store: Callable[..., Any], wait: Callable[..., Any], forget: Callable[..., Any]
+) -> None:
+    """Wrap the methods with which a backend stores, awaits and forgets results. This may be repeated."""
+    if "forget" not in vars(backend):
+        backend.store_result = partial(store, backend.store_result)
+        backend.wait_for_pending = partial(wait, backend.wait_for_pending)
+        backend.iter_native = partial(wait, backend.iter_native)
+        backend.forget = partial(forget, backend.forget)
+
+
+def wrap_task_function(task: Any, call: Callable[..., Any]) -> None:
+    """Make a task run `call(task, function, args, kwargs)` in place of its function, inside Celery's tracer."""
+    function = task.run
+
+    @wraps(function)
+    def run(*args: Any, **kwargs: Any) -> Any:
+        return call(task, function, args, kwargs)
+
+    task.run = run
+
+
+def replace_sends_on_commit(task: Any, send: Callable[..., Any]) -> None:
+    """Make a Django task's `delay_on_commit(…)` call `send(task, "delay", …)`, and likewise for `apply_async`."""
+    for method in ("delay", "apply_async"):
+        if hasattr(task, f"{method}_on_commit"):
+            setattr(task, f"{method}_on_commit", partial(send, task, method))
+
+
+def intercept_replace(task: Any, instead: Callable[..., Any]) -> None:
+    """Make a task's `self.replace(signature)` call `instead`."""
+    task.replace = instead
+
+
+def replace_links(task: Any, links: list[Any]) -> None:
+    """Change the signatures that Celery sends when the running task has returned."""
+    task.request.callbacks = links
+
+
+def wrap_tick(scheduler: Any, around: Callable[..., Any]) -> None:
+    """Wrap the method that Beat calls each time it wakes."""
+    scheduler.tick = partial(around, scheduler.tick)
+
+
+def prepare_for_takeover(scheduler: Any) -> None:
+    """Let another process continue the work of a Beat scheduler at any moment."""
+    scheduler.sync_every_tasks = 1  # Otherwise a successor would repeat the last minutes.
+    if hasattr(scheduler, "lock_key"):  # RedBeat's own lock would outlive a kill by 25 minutes.
+        scheduler.lock_key = None
+
+
+def watch_pool(pool: Any) -> None:
+    """Pass each request that enters the pool to its message's `enter_pool`. This suits any pool and `Request` class."""
+    apply_async = pool.apply_async
+
+    def watched(target: Any, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
+        request: Any = getattr(options.get("callback"), "__self__", None)
+        enter_pool = getattr(getattr(request, "message", None), "enter_pool", None)
+        if enter_pool is None:
+            return apply_async(target, args, kwargs, **options)
+        return enter_pool(request, apply_async, target, args, kwargs, options)
+
+    with suppress(AttributeError):  # `require_watched_pool` reports this.
+        pool.apply_async = watched
+
+
+def disable_rate_limits(consumer: Any) -> None:
+    """Make one worker ignore the `rate_limit` of its tasks, without changing the application's settings."""
+    consumer.disable_rate_limits = True
+
+
+def stop_worker(*, exit_code: int) -> None:
+    """Begin a warm shutdown, as Celery's handler of SIGTERM does."""
+    worker_state.should_stop = exit_code

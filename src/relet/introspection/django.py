@@ -1,10 +1,10 @@
-"""Read the private state of Django's test tools and connections."""
+"""Read and change the private state of Django's test tools and connections."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any
 
@@ -25,6 +25,45 @@ def wrap_commit_hooks(connection: Any, around: Callable[[Callable[[], object]], 
     connection.run_on_commit = [
         (savepoints, partial(around, hook), *rest) for savepoints, hook, *rest in connection.run_on_commit
     ]
+
+
+def watch_transactions(
+    connection: Any, *, on_commit: Callable[[], object], on_rollback: Callable[[str | None], object]
+) -> None:
+    """Report each commit and rollback of a connection, for which Django has no signal.
+
+    `on_rollback` gets the savepoint, or None for the whole transaction. Closing the connection counts as a rollback.
+    """
+
+    def follow(name: str, report: Callable[..., object]) -> None:
+        usual = getattr(connection, name)
+
+        def method(*args: object) -> None:
+            usual(*args)
+            report(*args)
+
+        setattr(connection, name, method)
+
+    follow("commit", on_commit)
+    follow("savepoint_rollback", on_rollback)
+    follow("rollback", partial(on_rollback, None))
+    follow("close", partial(on_rollback, None))
+
+
+@contextmanager
+def default_options(connection: Any, **options: object) -> Generator[None]:
+    """Add defaults to the `OPTIONS` of one connection. Its settings are copied, because all threads share them."""
+    usual = connection.settings_dict
+    connection.settings_dict = usual | {"OPTIONS": options | usual["OPTIONS"]}
+    try:
+        yield
+    finally:
+        connection.settings_dict = usual
+
+
+def enable_health_check(connection: Any) -> None:
+    """Make an open connection check its health at its next use, whatever `CONN_HEALTH_CHECKS` says."""
+    connection.health_check_enabled = True
 
 
 def wrap_health_checks(connection: Any, around: Callable[[Any], AbstractContextManager[object]]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
 from relet.runtime.forksafe import ProcessLock
@@ -66,6 +66,63 @@ def expire_pool(connection: Connection) -> None:
 def wrap_dialect_method(engine: Engine, name: str, around: Callable[..., Any]) -> None:
     """Make this engine call `around(method, *args, **kwargs)` in place of a method of its dialect."""
     setattr(engine.dialect, name, partial(around, getattr(engine.dialect, name)))
+
+
+def choose_pools_with(choose: Callable[[Engine], Pool | None]) -> None:
+    """Make every engine connect through the pool that `choose` returns, if it returns one. This may be repeated.
+
+    SQLAlchemy has no event before a connection is chosen and pinged, so this wraps `Engine.raw_connection`.
+    """
+    from sqlalchemy.engine import Engine
+
+    usual: Any = Engine.raw_connection
+    if hasattr(usual, "relet_chooses_pools"):
+        return
+
+    @wraps(usual)
+    def raw_connection(self: Engine, *args: Any, **kwargs: Any) -> Any:
+        pool = choose(self)
+        return usual(self, *args, **kwargs) if pool is None else pool.connect()
+
+    vars(raw_connection)["relet_chooses_pools"] = True
+    Engine.raw_connection = raw_connection
+
+
+def replace_pool(engine: Engine, pool: Pool) -> None:
+    """Give an engine another pool. Unlike `dispose`, this does not tell the application's listeners."""
+    engine.pool = pool
+
+
+def replace_registry(scoped: Any, registry: object) -> None:
+    """Make a scoped session take its sessions from an object with the methods of SQLAlchemy's `ScopedRegistry`."""
+    scoped.registry = registry
+
+
+@contextmanager
+def as_subclass(session: Any, subclass_of: Callable[[Any], type]) -> Generator[None]:
+    """Override a session's methods in a block. `with` looks them up in the class, so attributes would not do."""
+    usual = session.__class__
+    session.__class__ = subclass_of(usual)
+    try:
+        yield
+    finally:
+        session.__class__ = usual
+
+
+def watch_close(session: Any, before: Callable[[], object]) -> None:
+    """Call `before` whenever this session is closed. No event comes before a session discards its changes."""
+    usual = session.close
+
+    def close() -> None:
+        before()
+        usual()
+
+    session.close = close
+
+
+def unwatch_close(session: Session) -> None:
+    """Undo `watch_close`."""
+    vars(session).pop("close", None)
 
 
 def autobegin(session: Session) -> None:

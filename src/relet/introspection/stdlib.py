@@ -1,4 +1,4 @@
-"""Use the private parts of `threading`, `signal`, `os` and `multiprocessing` that child processes need."""
+"""Use the private parts of `threading`, `signal`, `os`, `subprocess` and `multiprocessing` that child processes need."""
 
 from __future__ import annotations
 
@@ -51,3 +51,8 @@ def multiprocessing_helpers() -> set[int]:
     server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
     pids = getattr(tracker, "_pid", None), getattr(server, "_forkserver_pid", None)
     return {pid for pid in pids if pid is not None}
+
+
+def set_exit_code(process: Any, code: int) -> None:
+    """Make a `Popen` regard its process as ended, so that it neither waits for it nor warns that it still runs."""
+    process.returncode = code

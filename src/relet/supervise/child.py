@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from relet.introspection.stdlib import set_exit_code
 from relet.supervise import socket_activation
 from relet.supervise.process_group import members_of, stop_targets
 from relet.supervise.program import Program, ProgramKind
@@ -186,7 +187,7 @@ class SlotProcess:
         if self._treekill:
             self.signal(signal.SIGKILL, to_all=True)
         _, status = os.waitpid(self.pid, 0)
-        self._process.returncode = os.waitstatus_to_exitcode(status)
+        set_exit_code(self._process, os.waitstatus_to_exitcode(status))
         return ProcessEnd(self._process.returncode, describe_exit_status(self._process.returncode))
 
 

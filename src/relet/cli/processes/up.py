@@ -22,6 +22,7 @@ from relet.cli.processes.up_files import configure_import, configure_systemd
 from relet.cli.processes.up_logs import Console, ConsolePrinter, add_log_subcommands
 from relet.cli.processes.up_status import print_slots, run_describe, run_status, send_request, state_dir_of
 from relet.errors import ReletError, SettingsError, UsageError
+from relet.introspection.stdlib import set_exit_code
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
 from relet.settings import Settings
 from relet.settings.sources import find_other_table, project_dir
@@ -234,7 +235,7 @@ def _start_daemon(args: Namespace, out: Output) -> None:
         answer = call_supervisor(state_dir, AskStatus()) if state_dir.answers() else None
         if answer is not None and not any(slot.state == "launching" for slot in answer.slots):
             break
-    daemon.returncode = 0  # The daemon outlives this command, so keep Popen from warning that it is still running.
+    set_exit_code(daemon, 0)  # The daemon outlives this command.
     print_slots(call_supervisor(state_dir, AskStatus()), out)
     out.info("running in the background; stop it with `relet up stop`")
 

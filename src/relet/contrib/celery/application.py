@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-from inspect import isfunction
 from typing import Any, cast
 
 import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
@@ -19,7 +17,7 @@ from relet.contrib.celery.own_workers import OwnWorkers
 from relet.contrib.celery.routing import send_noting_queue
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.contrib.celery.transport import Transport
-from relet.introspection.celery import kombu, restore_django_task_class, signals, unregister_pools
+from relet.introspection.celery import kombu, restore_django_task_class, signals, unregister_pools, wrap_sending
 from relet.runtime.forksafe import cached_property
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
@@ -104,9 +102,7 @@ class Celery(celery.Celery):
 
     def producer_or_acquire(self, producer: Any = None) -> Any:
         """Return a block with a producer, as Celery does. The members of a group in this block share their commits."""
-        amqp = cast("Any", self).amqp
-        if isfunction(amqp.send_task_message):  # Every send comes by here, even the one that has created the loader.
-            amqp.send_task_message = partial(send_noting_queue, amqp.send_task_message)
+        wrap_sending(self, send_noting_queue)  # Every send comes by here, even the one that has created the loader.
         block = cast("Any", super()).producer_or_acquire(producer)
         return block if SENDING.get(None) else writing_groups(self._relet_adapter.bridge, block)
 

@@ -6,7 +6,6 @@ and continues its canvas with it.
 
 from __future__ import annotations
 
-import functools
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from typing import Any, NoReturn
@@ -22,7 +21,14 @@ from relet.contrib.celery.history import has_backend
 from relet.contrib.celery.run import CURRENT_RUN, TaskCall
 from relet.errors import UsageError
 from relet.formats.ids import id_text
-from relet.introspection.celery import exceptions, registry, serialization
+from relet.introspection.celery import (
+    exceptions,
+    intercept_replace,
+    registry,
+    replace_sends_on_commit,
+    serialization,
+    wrap_task_function,
+)
 from relet.job.outcome import Snooze
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import atomic_transaction
@@ -42,9 +48,7 @@ class TaskRegistry(registry.TaskRegistry):
 
     def __setitem__(self, name: str, task: Any) -> None:
         make_atomic(task)
-        for method in ("delay", "apply_async"):
-            if hasattr(task, f"{method}_on_commit"):
-                setattr(task, f"{method}_on_commit", functools.partial(_send_on_commit, task, method))
+        replace_sends_on_commit(task, _send_on_commit)
         super().__setitem__(name, task)  # pyright: ignore[reportUnknownMemberType]  Celery has no type hints
 
 
@@ -60,13 +64,8 @@ def make_atomic(task: Any) -> None:
     """Wrap the task's function if it has the attribute `atomic`. This may be repeated."""
     if not getattr(task, "atomic", False) or "relet_function" in vars(task):
         return
-    function = task.relet_function = task.run
-
-    @functools.wraps(function)
-    def run(*args: Any, **kwargs: Any) -> Any:
-        return _call(task, function, args, kwargs)
-
-    task.run = run
+    task.relet_function = task.run
+    wrap_task_function(task, _call)
 
 
 def check_atomic(bridge: Bridge, task: Any) -> None:
@@ -75,7 +74,7 @@ def check_atomic(bridge: Bridge, task: Any) -> None:
     if "relet_function" in vars(task) and is_atomic_attribute(task.name, task.atomic, bridge.app._databases):
         checked_database(task.name, task.atomic, bridge.app._databases, is_async=is_async(task.relet_function))
         task.acks_late = task.reject_on_worker_lost = True
-        task.replace = _refuse_replace
+        intercept_replace(task, _refuse_replace)
 
 
 def _call(task: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

@@ -12,6 +12,7 @@ from typing import Any, cast
 from uuid import UUID, uuid5
 
 from relet.contrib.celery.messages import Message
+from relet.introspection.celery import replace_links
 from relet.job.idempotency import key_digest
 
 Signature = Mapping[str, Any]
@@ -42,9 +43,9 @@ def give_links_stable_ids(task: Any, job_id: bytes) -> None:
         return
     seed = UUID(bytes=job_id)
     if len(links) == 1 and _is_repeatable_chord(task, links[0]):
-        task.request.callbacks = [_with_id(_with_member_ids(links[0], "header", seed), seed)]
+        replace_links(task, [_with_id(_with_member_ids(links[0], "header", seed), seed)])
     else:
-        task.request.callbacks = [_with_ids(link, uuid5(seed, str(n))) for n, link in enumerate(links)]
+        replace_links(task, [_with_ids(link, uuid5(seed, str(n))) for n, link in enumerate(links)])
 
 
 def _is_repeatable_chord(task: Any, link: Signature) -> bool:

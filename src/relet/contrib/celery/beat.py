@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.schedules import own_scheduler
-from relet.introspection.celery import beat, signals
+from relet.introspection.celery import beat, prepare_for_takeover, signals
 from relet.job.steps import FOREVER_US
 from relet.runtime.clock import SECOND
 from relet.store.jobs.adapters import take_lock
@@ -56,9 +56,7 @@ class HostedBeat:
     def _scheduler(self) -> Any:
         if self._service is None:
             service = beat.Service(self._bridge.celery, scheduler_cls=self._scheduler_class)
-            service.scheduler.sync_every_tasks = 1  # Otherwise a successor would repeat the last minutes.
-            if hasattr(service.scheduler, "lock_key"):  # RedBeat's own lock would outlive a kill by 25 minutes.
-                service.scheduler.lock_key = None
+            prepare_for_takeover(service.scheduler)
             self._service = service
             signals.beat_init.send(sender=service)
         return self._service.scheduler

@@ -17,7 +17,7 @@ from relet.contrib.celery.history import forgotten_key
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import StoreError
 from relet.formats.textsafe import storable_text
-from relet.introspection.celery import exceptions, states
+from relet.introspection.celery import exceptions, states, wrap_backend
 from relet.job.job import Claim, options_of
 from relet.job.state import State
 from relet.logs import get_logger
@@ -40,11 +40,7 @@ class ResultWatcher(local):
 
     def watch(self, backend: Any) -> None:
         """Wrap the methods of a result backend, unless that has been done."""
-        if "forget" not in vars(backend):
-            backend.store_result = partial(self._store_result, backend.store_result)
-            backend.wait_for_pending = partial(self._wait, backend.wait_for_pending)
-            backend.iter_native = partial(self._wait, backend.iter_native)
-            backend.forget = partial(self._forget, backend.forget)
+        wrap_backend(backend, store=self._store_result, wait=self._wait, forget=self._forget)
 
     def note_uncommitted(self, job_id: bytes, task_ids: Iterable[str]) -> None:
         """Remember that these ids get no result before the transaction with this job has committed."""

@@ -15,7 +15,7 @@ from sqlalchemy.orm import ORMExecuteState, Session
 
 from relet.contrib.sqlalchemy.engines import address_of, bind_for_writes, is_autocommit
 from relet.errors import UsageError
-from relet.introspection.sqlalchemy import add_listener, has_listener
+from relet.introspection.sqlalchemy import add_listener, has_listener, unwatch_close, watch_close
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import is_flask_session
@@ -66,19 +66,17 @@ class OtherSessions:
             return  # Rows from before the task belong to its caller, who may still commit them.
         if (bind := bind_for_writes(session)) is None or address_of(bind) != address_of(self.connection):
             return
-        usual_close = session.close
 
-        def close() -> None:  # No event comes before a session discards its changes.
+        def on_close() -> None:
             if sys.exception() is None and has_uncommitted_rows(session):
                 self.failure = UsageError(_UNCOMMITTED_IN_FLASK)
-            usual_close()
 
-        session.close = close
+        watch_close(session, on_close)
         self._flask_sessions.add(session)
 
     def close(self) -> None:
         for session in self._flask_sessions:
-            vars(session).pop("close", None)
+            unwatch_close(session)
 
 
 def watch_engine(engine: Engine) -> None:

@@ -19,7 +19,7 @@ from sqlalchemy.util import IdentitySet
 
 from relet.contrib.sqlalchemy.task_session import is_failure
 from relet.errors import UsageError
-from relet.introspection.sqlalchemy import autobegin, expunge_only
+from relet.introspection.sqlalchemy import autobegin, expunge_only, replace_registry
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun
@@ -29,7 +29,7 @@ from relet.store.external_tx.sqlalchemy_writes import has_last_statement_failed,
 def install_registry(scoped: Any) -> TaskRegistry:
     """Wrap the registry of a scoped session. This may be repeated."""
     if not isinstance(scoped.registry, TaskRegistry):
-        scoped.registry = TaskRegistry(scoped.registry)
+        replace_registry(scoped, TaskRegistry(scoped.registry))
     return scoped.registry
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from functools import lru_cache, partial, partialmethod
 from typing import Any
 
@@ -14,7 +14,7 @@ from sqlalchemy.orm import SessionTransaction
 from relet.contrib.sqlalchemy.begin_listeners import BeginListeners
 from relet.contrib.sqlalchemy.engines import in_greenlet
 from relet.errors import UsageError
-from relet.introspection.sqlalchemy import as_if_flushing, replace_execution_options
+from relet.introspection.sqlalchemy import as_if_flushing, as_subclass, replace_execution_options
 from relet.store.external_tx.sqlalchemy_discarded_jobs import jobs_of
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_autobegun, is_flask_session
 
@@ -27,9 +27,6 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool, is_se
     )
     inner = blocking(session)
     jobs_of(inner).is_atomic = True
-    # `with` looks its methods up in the class, so attributes of the instance would not do.
-    usual_classes = inner.__class__, session.__class__
-    inner.__class__ = _blocking_subclass(inner.__class__)
     inner.relet_connection = connection
     inner.relet_begin_listeners = BeginListeners(inner)
     inner.relet_options = options = connection.get_execution_options()
@@ -40,13 +37,12 @@ def task_session(sessions: Any, connection: Connection, *, is_async: bool, is_se
             replace_execution_options(connection, options)
 
     event.listen(inner, "after_transaction_end", end_options)
-    if is_async:
-        session.__class__ = _async_subclass(session.__class__)
-    try:
+    with (
+        closing(inner),
+        as_subclass(inner, _blocking_subclass),
+        as_subclass(session, _async_subclass) if is_async else nullcontext(),
+    ):
         yield session
-    finally:
-        inner.__class__, session.__class__ = usual_classes
-        inner.close()
 
 
 @lru_cache(16)

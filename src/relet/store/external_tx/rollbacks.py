@@ -1,7 +1,6 @@
 """In tests, remove enqueued jobs again when the surrounding Django transaction rolls back.
 
-A test's store is separate from Django's database, so the rollback does not remove them by itself. Django has no signal
-for a rollback, so this module wraps the methods of each connection involved.
+A test's store is separate from Django's database, so the rollback does not remove them by itself.
 """
 
 from __future__ import annotations
@@ -10,6 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 import msgspec
+
+from relet.introspection.django import watch_transactions
 
 Undo = Callable[[], object]
 
@@ -32,33 +33,12 @@ class RollbackHooks:
 
     def __init__(self, connection: Any) -> None:
         self._written: list[UndoableWrite] = []
-        roll_back_to = connection.savepoint_rollback
-        roll_back = connection.rollback
-        commit = connection.commit
-        close = connection.close
+        watch_transactions(connection, on_commit=self._forget, on_rollback=self._undo)
 
-        def savepoint_rollback(savepoint: str) -> None:
-            roll_back_to(savepoint)
-            self._undo(savepoint)
+    def _forget(self) -> None:
+        self._written.clear()
 
-        def rollback() -> None:
-            roll_back()
-            self._undo()
-
-        def committed() -> None:
-            commit()
-            self._written.clear()
-
-        def closed() -> None:
-            close()
-            self._undo()
-
-        connection.savepoint_rollback = savepoint_rollback
-        connection.rollback = rollback
-        connection.commit = committed
-        connection.close = closed
-
-    def _undo(self, savepoint: str | None = None) -> None:
+    def _undo(self, savepoint: str | None) -> None:
         """Undo the writes made since the savepoint, newest first. Without a savepoint, undo all of them."""
         rolled_back = [write for write in self._written if savepoint is None or savepoint in write.savepoints]
         self._written = [write for write in self._written if write not in rolled_back]

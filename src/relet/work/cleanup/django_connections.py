@@ -9,7 +9,7 @@ from typing import Any, cast
 from django.db import connections
 
 from relet.introspection.asgiref import executors_by_context
-from relet.introspection.django import wrap_health_checks
+from relet.introspection.django import enable_health_check, wrap_health_checks
 from relet.store.external_tx.django import close_connections, roll_back_uncommitted
 from relet.store.external_tx.run_session import limited_wait
 
@@ -26,7 +26,7 @@ def reset_connections() -> None:
             limit_health_checks(connection)
             roll_back_uncommitted(connection)
             connection.close_if_unusable_or_obsolete()
-            connection.health_check_enabled = True
+            enable_health_check(connection)
             if hasattr(connection, "set_schema_to_public"):
                 connection.set_schema_to_public()
 

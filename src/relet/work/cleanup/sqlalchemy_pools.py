@@ -2,21 +2,20 @@
 
 A connection of asyncpg belongs to the loop that opened it. On another loop, it can report commits that never happened.
 A worker's loop therefore uses an engine's pool only as long as no other loop does. From then on, it has a pool of its
-own. SQLAlchemy has no event before a connection is chosen and pinged, so this module wraps `Engine.raw_connection`.
+own.
 """
 
 from __future__ import annotations
 
 import asyncio
-import functools
 from collections.abc import AsyncGenerator
 from threading import current_thread
-from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from sqlalchemy.engine import Dialect, Engine
 from sqlalchemy.pool import Pool, QueuePool
 
+from relet.introspection.sqlalchemy import choose_pools_with, replace_pool
 from relet.runtime.forksafe import ProcessLock
 from relet.work.cleanup.task_thread import TaskThread
 
@@ -62,21 +61,13 @@ class LoopPools:
 def separate_pools() -> None:
     """Let every engine choose its pool by the calling loop. This may be repeated."""
     with _LOCK.here():
-        usual: Any = Engine.raw_connection
-        if hasattr(usual, "separates_pools"):
-            return
-
-        @functools.wraps(usual)
-        def raw_connection(self: Engine, *args: Any, **kwargs: Any) -> Any:
-            pool = _choose_pool(self) if getattr(self.dialect, "driver", "") in LOOP_BOUND_DRIVERS else None
-            return usual(self, *args, **kwargs) if pool is None else pool.connect()
-
-        vars(raw_connection)["separates_pools"] = True
-        Engine.raw_connection = raw_connection
+        choose_pools_with(_choose_pool)
 
 
 def _choose_pool(engine: Engine) -> Pool | None:
     """Return the pool for a worker's loop. For any other caller, make the engine's pool safe to use, and return None."""
+    if getattr(engine.dialect, "driver", "") not in LOOP_BOUND_DRIVERS:
+        return None
     pools = _pools_of_this_loop()
     with _LOCK.here():
         pool = engine.pool
@@ -86,7 +77,7 @@ def _choose_pool(engine: Engine) -> Pool | None:
             return pools.pool_for(engine, pool)
         if (worker := _OWNERS.get(pool)) is not None:
             worker.own[engine.dialect] = pool
-            engine.pool = pool.recreate()
+            replace_pool(engine, pool.recreate())
         _OWNERS[engine.pool] = None
     return None
 

@@ -12,7 +12,7 @@ from relet.contrib.celery.hosted.adapter import HostedAdapter
 from relet.contrib.celery.hosted.step import ReletStep
 from relet.contrib.celery.hosted.transport import connect
 from relet.contrib.celery.own_workers import OwnWorkers
-from relet.introspection.celery import control_being_created, kombu, task_registry
+from relet.introspection.celery import add_base, control_being_created, kombu, redirect_connections, task_registry
 from relet.runtime.forksafe import cached_property
 
 
@@ -20,22 +20,15 @@ def switch_over(app: Any) -> None:
     """Make Relet the broker of an application, which may already have tasks."""
     store = app.relet_adapter.bridge.store if hasattr(app, "relet_adapter") else None
     declared_class = app.__class__
-    _add_base(app, HostedCelery)
+    add_base(app, HostedCelery)
     app.join_relet(store, declared_class)
     if not isinstance(tasks := task_registry(app), TaskRegistry):
-        _add_base(tasks, TaskRegistry)
+        add_base(tasks, TaskRegistry)
         for name, task in tasks.copy().items():
             tasks[name] = task
     # Celery creates its loader when it first reads a setting, which may be in `app.control`.
     if (control := control_being_created(app)) is not None:
-        _add_base(control, HostedControl)
-
-
-def _add_base(instance: object, base: type[object]) -> None:
-    """Give an object the behaviour of `base`. Its own class stays in front, so that its overrides still run."""
-    own = type(instance)
-    if not issubclass(own, base):
-        instance.__class__ = base if issubclass(base, own) else type(own.__name__, (own, base), {})
+        add_base(control, HostedControl)
 
 
 class HostedCelery(Celery):
@@ -56,14 +49,14 @@ class HostedCelery(Celery):
     @cached_property
     def control(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
         control = cast("Any", super()).control
-        _add_base(control, HostedControl)
+        add_base(control, HostedControl)
         return control
 
     @cached_property
     def amqp(self) -> Any:  # pyright: ignore[reportIncompatibleVariableOverride]  Celery has no type hints
         """Celery's `amqp`. It also redirects the connection whose request has made Celery create its loader."""
         amqp = cast("Any", super()).amqp
-        amqp.Connection = self._connect
+        redirect_connections(amqp, self._connect)
         return amqp
 
     def _connect(self, url: str | None, *args: Any, **options: Any) -> Any:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from relet.contrib.celery.bridge import OUTAGES, Bridge
+from relet.introspection.celery import wrap_tick
 from relet.logs import get_logger
 from relet.runtime.clock import SECOND, Clock, pause
 from relet.runtime.threads import Thread
@@ -29,7 +29,7 @@ class BeatHeartbeat:
 
     def watch(self, scheduler: Any) -> None:
         """Follow the ticks of a scheduler of any class. Celery has no signal for them."""
-        scheduler.tick = partial(self._tick, scheduler.tick)
+        wrap_tick(scheduler, self._tick)
 
     def _tick(self, tick: Callable[..., float | None], *args: Any, **options: Any) -> float | None:
         seconds = tick(*args, **options)

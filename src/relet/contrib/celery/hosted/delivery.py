@@ -7,7 +7,6 @@ a message that never enters the pool ends when it is acknowledged or rejected.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from threading import Event
 from typing import Any, NamedTuple
@@ -45,21 +44,6 @@ INTERRUPTED = Ending(InterruptedError())
 def has_own_strategy(task: Any) -> bool:
     """Return whether a task decides how its messages reach the pool, as those of celery-batches do."""
     return task.Strategy != "celery.worker.strategy:default"
-
-
-def watch_pool(pool: Any) -> None:
-    """Make each request that enters the pool report to its delivery. This works with any pool and `Request` class."""
-    apply_async = pool.apply_async
-
-    def watched(target: Any, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
-        request: Any = getattr(options.get("callback"), "__self__", None)
-        enter_pool = getattr(getattr(request, "message", None), "enter_pool", None)
-        if enter_pool is None:
-            return apply_async(target, args, kwargs, **options)
-        return enter_pool(request, apply_async, target, args, kwargs, options)
-
-    with suppress(AttributeError):  # `require_watched_pool` reports this.
-        pool.apply_async = watched
 
 
 def require_watched_pool(consumer: Any) -> None:
@@ -159,7 +143,7 @@ class Delivery:
             return
         if self._request is not None and self._request.time_start:
             _LOG.critical("%s The worker shuts down.", _UNSUPPORTED_POOL)
-            worker_state.should_stop = 1
+            internals.stop_worker(exit_code=1)
             self.has_begun = True
             self._end(INTERRUPTED)
         elif has_own_strategy(self._loop.consumer.app.tasks[self.job.claim.task]):

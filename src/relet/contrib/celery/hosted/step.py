@@ -12,12 +12,21 @@ from typing import Any
 
 from relet.app.adapter import load_adapter
 from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
-from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool, watch_pool
+from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.hosted.pool import add_job_to_log_records
 from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.services import repeating, running_services
-from relet.introspection.celery import bootsteps, has_threads, keep_sent_tasks, pool_size, signals, worker_state
+from relet.introspection.celery import (
+    bootsteps,
+    disable_rate_limits,
+    has_threads,
+    keep_sent_tasks,
+    pool_size,
+    signals,
+    stop_worker,
+    watch_pool,
+)
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
 from relet.work.system.announcement import announce_worker, on_end_of_grace
@@ -61,7 +70,7 @@ class ReletStep(bootsteps.StartStopStep):
         # A child would hang at its first log line if another thread had been writing to the same stream.
         at_fork(before=self._lock_log, after=self._unlock_log, in_child=self._unlock_log)
         self._adapter.step = self
-        consumer.disable_rate_limits = True  # The store applies them, so that no claimed job waits here.
+        disable_rate_limits(consumer)  # The store applies them, so that no claimed job waits here.
         add_job_to_log_records()
         watch_pool(consumer.pool)
         load_adapter(consumer.app)
@@ -174,7 +183,7 @@ class ReletStep(bootsteps.StartStopStep):
             with self._log_lock:
                 self._log_event(event, **fields)
         if event == "worker.draining" and self._current is not None and self._current.is_draining:
-            worker_state.should_stop = 0  # An operator has drained the worker through Relet.
+            stop_worker(exit_code=0)  # An operator has drained the worker through Relet.
             self.loop.wake.set()
 
     def _lock_log(self) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +12,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, InterfaceError, OperationalError,
 from django.db.models.signals import post_migrate, pre_migrate
 
 from relet.errors import UsageError
-from relet.introspection.django import wrap_commit_hooks
+from relet.introspection.django import default_options, wrap_commit_hooks
 from relet.job.error_matching import is_read_only
 from relet.logs import get_logger
 from relet.store.db.statements import rename
@@ -178,16 +178,11 @@ class _Transaction(AtomicTransaction):
             self._block.__exit__(Exception, None, None)
 
 
-@contextmanager
-def _connect_timeout(connection: Any) -> Generator[None]:
-    """Limit the wait for a new connection to PostgreSQL. The settings are copied, because all threads share them."""
-    usual = connection.settings_dict
+def _connect_timeout(connection: Any) -> AbstractContextManager[None]:
+    """Limit the wait for a new connection to PostgreSQL."""
     if connection.vendor == "postgresql" and "PGCONNECT_TIMEOUT" not in os.environ:
-        connection.settings_dict = usual | {"OPTIONS": {"connect_timeout": CONNECT_TIMEOUT_S} | usual["OPTIONS"]}
-    try:
-        yield
-    finally:
-        connection.settings_dict = usual
+        return default_options(connection, connect_timeout=CONNECT_TIMEOUT_S)
+    return nullcontext()
 
 
 @contextmanager
