@@ -1,13 +1,20 @@
-"""Reach the parts of SQLAlchemy's sessions and engines that have no public API."""
+"""Reach the parts of SQLAlchemy's sessions and engines that have no public API.
+
+Relet accepts any newer release of SQLAlchemy. Where a changed internal could lose writes unnoticed, this module checks
+how the installed release behaves. Those checks open no connection, so they call none of the application's listeners.
+"""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
+from inspect import unwrap
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from relet.errors import ReletError
 from relet.runtime.forksafe import ProcessLock
 
 if TYPE_CHECKING:
@@ -15,6 +22,16 @@ if TYPE_CHECKING:
     from sqlalchemy.orm import Session
 
 _LISTENERS_LOCK = ProcessLock()
+
+
+def unsupported(what: str, reason: str) -> ReletError:
+    """Return the error for a release of SQLAlchemy on which Relet cannot do `what` safely."""
+    from sqlalchemy import __version__
+
+    return ReletError(
+        f"Relet cannot {what} with SQLAlchemy {__version__}, because {reason}. It has stopped rather than risk lost "
+        "writes. Upgrade Relet, or install SQLAlchemy 2.1."
+    )
 
 
 def binds_of(session: Session) -> list[Any]:
@@ -28,7 +45,11 @@ def binds_of(session: Session) -> list[Any]:
 
 def engine_isolation_level(bind: Engine | Connection) -> str | None:
     """Return the `isolation_level` that was passed to `create_engine`."""
-    return getattr(bind.dialect, "_on_connect_isolation_level", None)
+    dialect: Any = bind.dialect
+    try:
+        return dialect._on_connect_isolation_level
+    except AttributeError:
+        raise unsupported("use a transaction", "it cannot tell whether an engine is in AUTOCOMMIT mode") from None
 
 
 def pool_limit(engine: Engine) -> int | None:
@@ -55,6 +76,8 @@ def drop_listeners(connection: Connection) -> None:
 def replace_execution_options(connection: Connection, options: object) -> None:
     """Return a connection to an earlier result of its `get_execution_options`. The public method only adds options."""
     vars(connection)["_execution_options"] = options
+    if connection.get_execution_options() != options:
+        raise unsupported("continue an atomic task", "a connection's execution options cannot be reset")
 
 
 def expire_pool(connection: Connection) -> None:
@@ -68,16 +91,19 @@ def wrap_dialect_method(engine: Engine, name: str, around: Callable[..., Any]) -
     setattr(engine.dialect, name, partial(around, getattr(engine.dialect, name)))
 
 
-def choose_pools_with(choose: Callable[[Engine], Pool | None]) -> None:
+def choose_pools_with(choose: Callable[[Engine], Pool | None]) -> bool:
     """Make every engine connect through the pool that `choose` returns, if it returns one. This may be repeated.
 
-    SQLAlchemy has no event before a connection is chosen and pinged, so this wraps `Engine.raw_connection`.
+    SQLAlchemy has no event before a connection is chosen and pinged, so this wraps `Engine.raw_connection`. Return False
+    if that, or `replace_pool`, would have no effect.
     """
     from sqlalchemy.engine import Engine
 
-    usual: Any = Engine.raw_connection
+    usual: Any = getattr(Engine, "raw_connection", None)
     if hasattr(usual, "relet_chooses_pools"):
-        return
+        return True
+    if not (_reaches(_through_raw_connection) and _reaches(_through_replaced_pool)):
+        return False
 
     @wraps(usual)
     def raw_connection(self: Engine, *args: Any, **kwargs: Any) -> Any:
@@ -86,6 +112,7 @@ def choose_pools_with(choose: Callable[[Engine], Pool | None]) -> None:
 
     vars(raw_connection)["relet_chooses_pools"] = True
     Engine.raw_connection = raw_connection
+    return True
 
 
 def replace_pool(engine: Engine, pool: Pool) -> None:
@@ -184,14 +211,21 @@ def add_listener(target: Engine | Pool | Session, name: str, listener: Callable[
     with _LISTENERS_LOCK.here():
         if has_listener(target, name, listener):
             return
-        dispatch = _dispatch_of(target, name)
-        collection = getattr(dispatch, name).for_modify(dispatch)
-        collection = getattr(collection, "local", collection)  # The result of `execution_options` has two collections.
+        collection = _own_collection(_dispatch_of(target, name), name)
         collection.listeners = _ChangingListeners(collection.listeners)
         try:
             event.listen(target, name, listener, **options)
         finally:
             collection.listeners = deque(collection.listeners)
+
+
+def _own_collection(dispatch: Any, name: str) -> Any:
+    with suppress(AttributeError):
+        collection = getattr(dispatch, name).for_modify(dispatch)
+        collection = getattr(collection, "local", collection)  # The result of `execution_options` has two collections.
+        if isinstance(collection.listeners, deque):
+            return collection
+    raise unsupported("follow a transaction", "its listeners are no longer kept in a deque")
 
 
 class _ChangingListeners(deque[object]):
@@ -201,3 +235,106 @@ class _ChangingListeners(deque[object]):
 
 def _dispatch_of(target: Any, name: str) -> Any:
     return target.dialect.dispatch if name == "handle_error" else target.dispatch
+
+
+# ── Checks of the installed release ──
+def require_session_internals(*, is_scoped: bool, is_async: bool) -> None:
+    """Raise ReletError unless the replacements on which an atomic task's session rests have their effect."""
+    from sqlalchemy.orm import Session
+
+    def require(fits: bool, reason: str) -> None:
+        if not fits:
+            raise unsupported("run atomic tasks", reason)
+
+    for name in ("_flushing", "_autobegin_t", "_expunge_states"):
+        require(hasattr(Session(), name), f"a Session lacks {name}")
+    require(_reaches(_through_get_bind), "a session's get_bind() cannot be overridden")
+    require(_reaches(_through_close_of_block), "a `with` block does not call its session's close()")
+    require(_reaches(_through_close_of_scope), "a scoped session's remove() does not call close()")
+    if is_scoped:
+        require(_reaches(partial(_through_registry, is_async)), "a scoped session's registry cannot be replaced")
+
+
+class _Reached(Exception):
+    """SQLAlchemy has called a replacement."""
+
+
+def _reach(*_args: object, **_kwargs: object) -> Any:
+    raise _Reached
+
+
+def _reaches(trial: Callable[[], object]) -> bool:
+    """Return whether a trial, which puts `_reach` in the place of something, makes SQLAlchemy call it."""
+    try:
+        trial()
+    except Exception as error:  # noqa: BLE001  another release may raise anything
+        return isinstance(error, _Reached)
+    return False
+
+
+def _overriding(name: str) -> Callable[[Any], type]:
+    return lambda base: type(base.__name__, (base,), {name: _reach})
+
+
+def _through_get_bind() -> None:
+    from sqlalchemy.orm import Session
+
+    with as_subclass(session := Session(), _overriding("get_bind")):
+        session.connection()
+
+
+def _through_close_of_block() -> None:
+    from sqlalchemy.orm import Session
+
+    with as_subclass(session := Session(), _overriding("close")), session:
+        pass
+
+
+def _through_close_of_scope() -> None:
+    from sqlalchemy.orm import scoped_session, sessionmaker
+
+    scoped = scoped_session(sessionmaker())
+    watch_close(scoped(), _reach)
+    scoped.remove()
+
+
+def _through_registry(is_async: bool) -> object:
+    from sqlalchemy.orm import scoped_session, sessionmaker
+
+    if is_async:
+        from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
+
+        scoped = async_scoped_session(async_sessionmaker(), scopefunc=int)
+    else:
+        scoped = scoped_session(sessionmaker())
+    replace_registry(scoped, _reach)
+    return scoped.info  # Every method and property of the session is reached in the same way.
+
+
+def _through_raw_connection() -> None:
+    from sqlalchemy.engine import Engine
+
+    _connect(_overriding("raw_connection")(Engine), pool=None)
+
+
+def _through_replaced_pool() -> None:
+    from sqlalchemy.engine import Engine
+    from sqlalchemy.pool import NullPool
+
+    _connect(Engine, NullPool(_reach))
+
+
+def _connect(engine_class: Any, pool: Pool | None) -> None:
+    """Try to connect with an engine that has no database."""
+    from sqlalchemy.engine import make_url
+    from sqlalchemy.engine.default import DefaultDialect
+    from sqlalchemy.pool import NullPool
+
+    def fail() -> Any:
+        raise ConnectionError
+
+    driver: Any = SimpleNamespace(paramstyle="named", Error=())
+    engine = engine_class(NullPool(fail), DefaultDialect(dbapi=driver), make_url("none://"))
+    if pool is not None:
+        replace_pool(engine, pool)
+    unwrap(engine_class.connect)(engine)  # Tracing libraries would report the failure.

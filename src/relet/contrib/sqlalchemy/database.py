@@ -34,7 +34,13 @@ from relet.contrib.sqlalchemy.scoped import install_registry
 from relet.contrib.sqlalchemy.task_session import task_session
 from relet.contrib.sqlalchemy.transaction import CallersTransaction, TaskTransaction
 from relet.errors import DefinitionError, UsageError
-from relet.introspection.sqlalchemy import binds_of, drop_listeners, pool_limit, with_own_pool
+from relet.introspection.sqlalchemy import (
+    binds_of,
+    drop_listeners,
+    pool_limit,
+    require_session_internals,
+    with_own_pool,
+)
 from relet.job.error_matching import is_read_only
 from relet.runtime.clock import SECOND
 from relet.store.external_tx.application import (
@@ -101,6 +107,7 @@ class Database(ApplicationDatabase, Generic[S]):
             )
         self._sessions = maker
         self.is_async = not issubclass(maker.class_, Session)
+        require_session_internals(is_scoped=maker is not sessions, is_async=self.is_async)
         if maker.kw.get("bind") or maker.kw.get("binds"):
             self._checked_bind()
         self._registry = None if maker is sessions else install_registry(sessions)

@@ -17,12 +17,18 @@ from sqlalchemy import Dialect, Engine
 from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.pool import ConnectionPoolEntry
 
+from relet.integrations import Integration
 from relet.introspection.sqlalchemy import add_listener, expire_pool, wrap_dialect_method
 from relet.job.error_matching import is_read_only
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S, limited_wait
 
 _TIMEOUT_ARGUMENTS = {"psycopg": "connect_timeout", "psycopg2": "connect_timeout", "asyncpg": "timeout"}
+_LIMITED_WAITS = Integration(
+    "limit how long a job waits for a silent database",
+    requires="SQLAlchemy 2.0 or 2.1",
+    uses=("sqlalchemy.engine.default:DefaultDialect.connect", "sqlalchemy.engine.default:DefaultDialect.do_ping"),
+)
 _BEGINNING: ContextVar[ExitStack | None] = ContextVar("relet_beginning", default=None)
 """Set while an atomic run begins its transaction."""
 
@@ -34,7 +40,7 @@ def follow_failovers(engine: Engine) -> None:
         return
     vars(dialect)["relet_follows_failovers"] = True
     add_listener(engine, "handle_error", _on_error)
-    if argument := _TIMEOUT_ARGUMENTS.get(dialect.driver):
+    if (argument := _TIMEOUT_ARGUMENTS.get(dialect.driver)) and _LIMITED_WAITS.fits():
         wrap_dialect_method(engine, "connect", partial(_connect, argument))
         wrap_dialect_method(engine, "do_ping", partial(_ping, dialect))
         add_listener(engine.pool, "checkout", _on_checkout, insert=True)

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
+from functools import cache
 from threading import current_thread
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from sqlalchemy.engine import Dialect, Engine
+from sqlalchemy import event
+from sqlalchemy.engine import Connection, Dialect, Engine
 from sqlalchemy.pool import Pool, QueuePool
 
-from relet.introspection.sqlalchemy import choose_pools_with, replace_pool
+from relet.introspection.sqlalchemy import choose_pools_with, replace_pool, unsupported
 from relet.runtime.forksafe import ProcessLock
 from relet.work.cleanup.task_thread import TaskThread
 
@@ -58,10 +60,20 @@ class LoopPools:
                 await greenlet_spawn(pool.dispose)
 
 
+@cache
 def separate_pools() -> None:
-    """Let every engine choose its pool by the calling loop. This may be repeated."""
+    """Let every engine choose its pool by the calling loop. If SQLAlchemy prevents that, refuse the unsafe connections."""
     with _LOCK.here():
-        choose_pools_with(_choose_pool)
+        if not choose_pools_with(_choose_pool):
+            event.listen(Engine, "engine_connect", _refuse_shared_pool)
+
+
+def _refuse_shared_pool(connection: Connection) -> None:
+    driver = getattr(connection.dialect, "driver", "")
+    is_shared = driver in LOOP_BOUND_DRIVERS and isinstance(connection.engine.pool, QueuePool)
+    if is_shared and isinstance(current_thread(), TaskThread):
+        connection.close()
+        raise unsupported(f"let a job use pooled connections of {driver}", "event loops cannot get separate pools")
 
 
 def _choose_pool(engine: Engine) -> Pool | None:
