@@ -120,3 +120,14 @@ def test_each_line_of_an_order_takes_few_calls(order: Any, line: Any, to_encode:
     assert codec_calls(lambda: codec.encode_result(value)) < to_encode * count
     assert codec_calls(lambda: codec.decode_args(arguments)) < to_decode * count
     assert codec_calls(lambda: codec.decode_result(result)) < to_decode * count
+
+
+@pytest.mark.parametrize("hint", [Any, dict[str, Any], dict[str, dict[str, int]]])
+def test_plain_arguments_take_as_few_calls_however_large_they_are(hint: Any) -> None:
+    codec = taking(hint)
+
+    def calls(count: int) -> int:
+        value = {"cents": {f"line {n}": n for n in range(count)}}
+        return codec_calls(lambda: codec.encode_args((value,), {}))
+
+    assert calls(100) == calls(1)

@@ -6,6 +6,7 @@ Covers classes that customize their own fields.
 from __future__ import annotations
 
 import re
+from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, time
@@ -20,7 +21,9 @@ import pydantic
 import pytest
 
 from relet.codec.by_name import encode_by_name
+from relet.codec.roundtrip import are_same_builtins, find_difference
 from relet.codec.task_codec import Codec
+from relet.codec.type_hints import CheckLevel
 from relet.errors import PayloadError
 
 
@@ -386,3 +389,25 @@ def test_dataclass_is_refused_for_a_parameter_that_takes_a_dict() -> None:
 def test_set_of_floats_accepts_an_integer_that_converts_exactly() -> None:
     codec = taking(set[float])
     assert codec.decode_args(codec.encode_args(({1, 2.5},), {}))[0][0] == {1.0, 2.5}
+
+
+class Text(str):
+    __slots__ = ()
+
+
+LOOKALIKES = [1, 1.0, True, 0.0, -0.0, float("nan"), "a", Text("a"), b"a", bytearray(b"a"), None, 2**70, float(2**70)]
+WRAPPERS = [
+    lambda value: value,
+    lambda value: [value],
+    lambda value: (value,),
+    lambda value: {"key": [value]},
+    lambda value: OrderedDict(key=[value]),
+]
+
+
+def test_comparison_in_c_accepts_only_what_the_strictest_walk_accepts() -> None:
+    values = [wrap(value) for wrap in WRAPPERS for value in LOOKALIKES]
+    accepted = [(sent, received) for sent in values for received in values if are_same_builtins(sent, received)]
+
+    assert len(accepted) > len(values) / 2
+    assert [pair for pair in accepted if find_difference(*pair, level=CheckLevel.CLASS)] == []

@@ -7,6 +7,7 @@ that cannot be compared are accepted.
 
 from __future__ import annotations
 
+import marshal
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import date, datetime, time, timedelta
@@ -135,6 +136,19 @@ def equal(one: Any, other: Any) -> bool:
     try:
         return bool(one == other)
     except Exception:  # noqa: BLE001  a user's __eq__ may raise anything, or return an array
+        return False
+
+
+def are_same_builtins(sent: Any, received: Any) -> bool:
+    """Return whether both values are equal and consist of the same built-in classes, so that nothing has changed.
+
+    This compares in C, and so spares most arguments the walk of `find_difference`.
+    """
+    try:
+        # `marshal` writes each value with its class, and refuses subclasses. Its version 2 has no back references,
+        # which would depend on identity. It writes any buffer as bytes, so `==` has to agree as well.
+        return marshal.dumps(sent, 2) == marshal.dumps(received, 2) and equal(sent, received)
+    except ValueError:
         return False
 
 

@@ -52,7 +52,7 @@ from relet.codec.payload import (
     validate_payload,
 )
 from relet.codec.pydantic_types import AdaptedHint
-from relet.codec.roundtrip import Difference, equal, find_difference
+from relet.codec.roundtrip import Difference, are_same_builtins, equal, find_difference
 from relet.codec.shapes import Shape, has_kind, shape_of, with_whole_numbers
 from relet.codec.type_hints import (
     CheckLevel,
@@ -410,8 +410,9 @@ class Codec:
     def _raise_if_changed(self, sent: Struct, received: Struct) -> None:
         for name, level in self._check_levels.items():
             value = getattr(sent, name)
-            difference = None if value is UNSET else find_difference(value, getattr(received, name), name, level=level)
-            if difference:
+            if value is UNSET or are_same_builtins(value, arrived := getattr(received, name)):
+                continue
+            if difference := find_difference(value, arrived, name, level=level):
                 refuse(self._arguments_label, *difference)
 
     def _bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Struct:
