@@ -21,7 +21,6 @@ from relet.store.connections import group_commit as shared_module
 from relet.store.open import open_store
 from relet.store.port.store import Enqueued, Store
 from relet.store.shared import SharedStore
-from tests.support.sqlite import put_database
 
 IDS = Ids()
 
@@ -62,14 +61,15 @@ class FaultyStore:
 
 
 @pytest.fixture
-def faulty(tmp_path: Path) -> FaultyStore:
-    put_database(tmp_path / "jobs.db")
-    return FaultyStore(open_store(f"sqlite:///{tmp_path}/jobs.db"))
+def faulty(shared_url: str) -> FaultyStore:
+    """On PostgreSQL, a lone enqueue skips the commit queue, so the two engines also compare those two ways."""
+    return FaultyStore(open_store(shared_url))
 
 
 @pytest.fixture
 def shared(faulty: FaultyStore):
     made = SharedStore(lambda: faulty)  # type: ignore[arg-type, return-value]
+    made.ping(0)
     yield made
     made.close()
 
@@ -94,6 +94,31 @@ def test_concurrent_enqueues_are_batched_into_one_commit(shared: SharedStore, fa
     answers = together(shared, batches)
     assert answers == [[Enqueued(j.id, True) for j in batch] for batch in batches]
     assert faulty.sizes == [4]
+
+
+def test_enqueues_that_arrive_during_a_lone_one_share_the_next_commit(kept_pg_url: str) -> None:
+    faulty = FaultyStore(open_store(kept_pg_url))
+    shared = SharedStore(lambda: faulty)
+    shared.ping(0)
+    queue = shared._process_connection().commit_queue
+    write = faulty.enqueue
+    followers = []
+
+    def write_after_others_have_arrived(jobs):
+        del faulty.enqueue
+        assert not queue._leaders, "A lone enqueue skips the commit queue."
+        followers.extend(pool.submit(shared.enqueue, [job()]) for _ in range(3))
+        while len(queue.requests) < len(followers):
+            threading.Event().wait(0.001)
+        return write(jobs)
+
+    faulty.enqueue = write_after_others_have_arrived
+    with ThreadPoolExecutor(3) as pool:
+        shared.enqueue([job()])
+
+    assert [follower.result()[0].created for follower in followers] == [True] * 3
+    assert (faulty.sizes, stored(faulty)) == ([1, 3], 4)
+    shared.close()
 
 
 def test_rejected_enqueue_does_not_affect_other_enqueues_in_the_same_commit(

@@ -343,7 +343,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
     def _commit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         if not self._databases:
-            return self._after_write(self._shared_store.submit(jobs, batches).wait_for_commit())
+            return self._after_write(self._shared_store.enqueue(jobs, batches))
         return self._after_write(
             despite_relay(self, parents_of(jobs), partial(self._shared_store.enqueue, jobs, batches))
         )
@@ -482,7 +482,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return given if kind_of(given) == "apsw" else None
         if given is None and self._databases and not self._shared_store.has_own_connection:
             given = self._implicit_transaction()
-        if given is not None:
+        if given is not None or not has_django():
             return given
         # With autocommit off, an enqueue normally joins Django's transaction even outside atomic().
         # Relet's own CLI and HTTP handlers must not join it, because they would never commit it.

@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from threading import Condition, Lock, RLock, get_ident
+from typing import TypeVar
 
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable, UsageError
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND
@@ -13,6 +14,8 @@ from relet.store.connections.connection_pool import ConnectionPool
 from relet.store.connections.connectivity import fail_fast_in_this_thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, WRITE_LOCK_TIMEOUT_US, CallKind, CallTimer, steady
 from relet.store.port.store import Store
+
+R = TypeVar("R")
 
 MAX_CONNECTIONS: dict[CallKind, int] = {"read": 2, "write": 3, "enqueue": 2, "blocked enqueue": 1}
 """How many connections the calls of each kind may use at once."""
@@ -54,13 +57,12 @@ class ConnectionLender:
     def lend(self, kind: CallKind, timer: CallTimer) -> Generator[Store]:
         """Give this thread exclusive use of a connection. Raises StoreError if the call's time runs out first."""
         calls = self._calls[kind]
-        limit = MAX_CONNECTIONS[kind]
         wakeup = Lock()
         wakeup.acquire()
         asked_at = steady()
         try:
             calls.append(wakeup)
-            if wakeup not in calls[:limit]:
+            if wakeup not in calls[: MAX_CONNECTIONS[kind]]:
                 self.wait(kind, timer, lambda seconds: wakeup.acquire(timeout=seconds))
             if kind in self._stalled_at or timer.ends_at != FAR_FUTURE:
                 self._raise_if_out_of_time(kind, timer)
@@ -80,12 +82,37 @@ class ConnectionLender:
             self.record_stall(kind)
             raise
         finally:
-            calls.remove(wakeup)
-            if steady() - asked_at > STALL_US:
-                self.record_stall(kind)
-            for next_call in calls[:limit]:
-                with suppress(RuntimeError):  # That call has already been woken.
-                    next_call.release()
+            self._end_call(kind, wakeup, asked_at)
+
+    def call_if_idle(self, kind: CallKind, timer: CallTimer, call: Callable[[Store], R]) -> R | None:
+        """Make a call on the shared connection if that needs no waiting. Otherwise return None, and let `lend` do it."""
+        calls = self._calls[kind]
+        if calls or self._close_spares_at != FAR_FUTURE or not self.lock.acquire(blocking=False):
+            return None
+        place = Lock()
+        try:
+            calls.append(place)
+            if self.store is None:
+                return None
+            self._held_since = timer.began_at
+            with timer:
+                return call(self.store)
+        except (Contended, StoreUnavailable, OutcomeUnknown):
+            self.record_stall(kind)
+            raise
+        finally:
+            self._held_since = FAR_FUTURE
+            self.lock.release()
+            self._end_call(kind, place, timer.began_at)
+
+    def _end_call(self, kind: CallKind, place: Lock, began_at: int) -> None:
+        calls = self._calls[kind]
+        calls.remove(place)
+        if steady() - began_at > STALL_US:
+            self.record_stall(kind)
+        for next_call in calls[: MAX_CONNECTIONS[kind]]:
+            with suppress(RuntimeError):  # That call has already been woken.
+                next_call.release()
 
     def _lock_or_take_spare(self, kind: CallKind, timer: CallTimer) -> Store | None:
         """Lock the shared connection and return None, or return a spare connection."""

@@ -9,11 +9,12 @@ from threading import get_ident
 from uuid import UUID
 
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
+from relet.job.job import NewJob
 from relet.logs import get_logger
 from relet.store.connections.commit_queue import CommitQueue
-from relet.store.connections.group_commit import EnqueueRequest
+from relet.store.connections.group_commit import EnqueueRequest, enqueue_with_retries
 from relet.store.connections.lender import ConnectionLender
-from relet.store.db.call_timer import CallKind, start_timer
+from relet.store.db.call_timer import CallKind, CallTimer, start_timer
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
 
@@ -73,6 +74,24 @@ class SharedConnection:
         try:
             with self.lender.lend(kind, timer) as store, timer:
                 yield store
+        finally:
+            self._write_deferred(self._deferred.pop(thread))
+
+    def try_commit_alone(self, job: NewJob, timer: CallTimer) -> list[Enqueued] | None:
+        """Write a job at once if it has no commit to share. Return None, with nothing written, if it must queue.
+
+        The commit queue also handles the waits that could block other threads: for a key that an open transaction
+        holds, and for SQLite's write lock.
+        """
+        store = self.lender.store
+        if store is None or store.has_single_writer or self.is_transaction or job.options.unique or job.idempotency_key:
+            return None
+        thread = get_ident()
+        if thread in self._deferred or self.commit_queue.requests:
+            return None
+        self._deferred[thread] = deque()
+        try:
+            return self.lender.call_if_idle("enqueue", timer, lambda store: enqueue_with_retries(store, [job], ()))
         finally:
             self._write_deferred(self._deferred.pop(thread))
 

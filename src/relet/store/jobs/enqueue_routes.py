@@ -53,12 +53,7 @@ _ROUTE_BY_ONLY_FEATURE = {0: Route.PLAIN, int(Flag.FAIR): Route.TENANTS, int(Fla
 
 def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: frozenset[Route]) -> Route:
     """Return the best of the `offered` routes that can write this call, or else the general route."""
-    is_idempotent = any(job.idempotency_key for job in jobs)
-    flag_sets = {job.flags for job in jobs}
-    features = 0
-    for flags in flag_sets:
-        features |= flags & ENQUEUE_FLAGS
-    has_parents = any(job.after for job in jobs)
+    flag_sets, features, has_parents, is_idempotent = _summarize(jobs)
     if len(flag_sets) == 1 and not (batches or has_parents):
         is_single = len(jobs) == 1 and not features & ~(_UNIQUE | _GATED) and jobs[0].options.flow is None
         # For a job without features, the plain INSERT is cheaper than the SQL function.
@@ -78,6 +73,19 @@ def choose_route(jobs: Sequence[NewJob], batches: Sequence[NewBatch], offered: f
     if Route.DUE_NOW in offered and not (has_parents or features & _GATED) and _are_due(jobs):
         return Route.DUE_NOW
     return Route.GENERAL
+
+
+def _summarize(jobs: Sequence[NewJob]) -> tuple[set[int], int, bool, bool]:
+    """Return the jobs' different flags, all their features, and whether any has parents, or an idempotency key."""
+    flag_sets: set[int] = set()
+    features = 0
+    has_parents = is_idempotent = False
+    for job in jobs:
+        flag_sets.add(flags := job.flags)
+        features |= flags
+        has_parents = has_parents or bool(job.after)
+        is_idempotent = is_idempotent or bool(job.idempotency_key)
+    return flag_sets, features & ENQUEUE_FLAGS, has_parents, is_idempotent
 
 
 def _are_due(jobs: Sequence[NewJob]) -> bool:

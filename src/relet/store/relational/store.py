@@ -142,7 +142,7 @@ class RelationalStore(
             routes = routes - {route}
         else:
             answers = self._write_general(jobs, batches)
-        if not self._db.in_long_transaction:
+        if route is not Route.PLAIN and not self._db.in_long_transaction:
             # The SQL function checks a job's limits itself, and its answer says if it could not.
             self._resolve_after_commit(() if route is Route.SINGLE else jobs, answers)
         return answers
