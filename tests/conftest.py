@@ -39,6 +39,10 @@ SESSION = pytest.StashKey[Session]()
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Begin the session that all xdist workers share."""
+    if sys.version_info < (3, 11, 8) or (3, 12) <= sys.version_info < (3, 12, 2):
+        # These versions leave a TLS socket to the garbage collector if its peer has reset it before the handshake, as a
+        # killed node does (CPython's gh-113280). Such a socket has no remote address.
+        config.addinivalue_line("filterwarnings", r"ignore:unclosed <ssl.SSLSocket [^>]*laddr=[^)]*\)>:ResourceWarning")
     if not hasattr(config, "workerinput"):
         config.stash[SESSION] = session = Session()
         config.option.basetemp = config.option.basetemp or session.scratch
