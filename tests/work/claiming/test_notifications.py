@@ -7,7 +7,8 @@ from relet.job.chunk import ChunkSpec
 from relet.store.port.values import Notification
 from relet.work.claiming.actions import FetchLanes, HandOver, ReportGathering, Sleep, StartChunks, Turn
 from relet.work.claiming.consumer import Consumer
-from relet.work.claiming.poll_timer import BACKUP_DELAY_US, HAND_OVER_US, NOTIFIED_HAND_OVER_US
+from relet.work.claiming.poll_timer import BACKUP_DELAY_US, HAND_OVER_US, NOTIFIED_HAND_OVER_US, SLOW_POLL_US
+from relet.work.claiming.settle_timer import LINGER_US
 from tests.work.claiming.test_consumer import SESSION, expect_sleep, expect_turn, make_consumer
 from tests.work.factories import answer, claim, ended
 
@@ -49,6 +50,27 @@ def test_backup_looks_once_for_all_the_jobs_that_arrive_during_its_delay():
     reply(consumer, expect_turn(consumer, now), now)
 
     assert expect_sleep(consumer, now).until > now + BACKUP_DELAY_US
+
+
+def test_worker_that_spares_commits_polls_slowly_and_saves_results_with_its_next_claim():
+    consumer, now = asleep(), 0
+    consumer.handle_notification(Notification(), now)
+
+    def reply_slowly(*claims) -> Turn:
+        turn = expect_turn(consumer, now)
+        consumer.handle_turn_result(turn, replace(answer(turn, *claims), is_awake=True, polls_slowly=True), now, 100)
+        return turn
+
+    for _ in range(10):
+        reply_slowly()
+        before, now = now, expect_sleep(consumer, now).until
+        assert SLOW_POLL_US // 2 <= now - before <= SLOW_POLL_US
+
+    reply_slowly(claim(1))
+    consumer.finish(SESSION, [ended(1)], now)
+    assert expect_sleep(consumer, now).until == now + LINGER_US
+    now += LINGER_US
+    assert len(reply_slowly().settles) == 1
 
 
 def test_worker_reports_a_gathering_chunk_once_and_withdraws_it_when_it_starts():

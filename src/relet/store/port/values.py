@@ -338,6 +338,8 @@ class TurnResult(msgspec.Struct, frozen=True):
     """True if the worker is so busy that the store has stopped notifying it of new jobs."""
     is_asleep: bool = False
     """True if the store chooses this worker for new jobs, and tells it their lanes. See `Store.hand_over`."""
+    polls_slowly: bool = False
+    """True if the worker is awake only to spare the application's commits, so that it need not poll as often."""
 
 
 class ProbeOutcome(NamedTuple):

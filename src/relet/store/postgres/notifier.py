@@ -58,7 +58,7 @@ class SleepState:
 
     That rule alone fails when several workers share a heavy load. Each often finds no job because another was faster,
     and so would be flooded with notifications. A worker that gets too many is therefore marked as awake for a while,
-    and polls instead.
+    and polls instead. So does every worker when the commits that notify begin to queue up.
 
     This class does no I/O.
     """
@@ -72,6 +72,8 @@ class SleepState:
         self._polls_until = FAR_PAST
         self._counting_since = FAR_PAST
         self._counted = 0
+        self.polls_slowly = False
+        """True while the worker polls because commits have queued up. All workers then poll, so each can take its time."""
 
     @property
     def is_awake(self) -> bool:
@@ -99,6 +101,12 @@ class SleepState:
             self._counted = total
             self._counting_since = now
 
+    def record_queued_commits(self, now: int) -> None:
+        """Switch the worker to polling, because some transactions are committing jobs without a notification."""
+        self._polls_until = now + POLLING_US
+        self._empty_polls = 0
+        self.polls_slowly = True
+
     def record_claim(self, session_id: bytes, claimed: int, now: int, *, exhausted: bool = False) -> bool | None:
         """Decide, after a worker has polled for jobs, whether it should be sent a NOTIFY for new ones.
 
@@ -117,6 +125,7 @@ class SleepState:
         if now < self._polls_until and self._empty_polls < MAX_EMPTY_POLLS:
             return self._mark(asleep=False)
         self._polls_until = FAR_PAST
+        self.polls_slowly = False
         if not claimed:
             self._busy_since = None
             return self._mark(asleep=True)

@@ -70,6 +70,8 @@ class ReconnectingConnection:
         self.address = address
         self.pooled = False
         self._notifications: set[Notification] = set()
+        self.commits_queue_up = False
+        """Set when transactions have begun to commit jobs without a notification. The reader resets it."""
         self.notification_count = 0
         """The number of notifications that have arrived for the worker that uses this connection."""
         self.listener = b""
@@ -340,9 +342,13 @@ class ReconnectingConnection:
         """Record a PostgreSQL NOTIFY if it is meant for this worker.
 
         On the worker's own channel, the payload names a lane. On the common channel, it lists the session ids of the
-        workers to wake, or is empty for all workers.
+        workers to wake, or is empty for all workers. A lane on the common channel comes from `notify_at_commit`.
         """
-        if named := _NAMED_LANE.fullmatch(notify.payload):
+        named = _NAMED_LANE.fullmatch(notify.payload)
+        if named and notify.channel == f"relet_{self.address.schema}":
+            self.commits_queue_up = True
+            self.notify_self()
+        elif named:
             role, rank, queue = named.groups()
             self._notifications.add(Notification((queue, int(rank)), is_backup=role == "backup"))
         elif not notify.payload or self.listener.hex() in notify.payload:

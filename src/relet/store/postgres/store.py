@@ -319,11 +319,14 @@ class PostgresStore(RelationalStore):
         found = len(result.claims)
         now = self.real_clock.steady()
         self._sleep_state.record_notifications(self._db.notification_count, now)
+        if self._db.commits_queue_up:
+            self._db.commits_queue_up = False
+            self._sleep_state.record_queued_commits(now)
         change = self._sleep_state.record_claim(session_id, found, now, exhausted=found < request.limit)
         self._db.listen_on_own_channel()
         self._set_asleep(session_id, change)
         is_awake = self._sleep_state.is_awake
-        return replace(result, is_awake=is_awake, is_asleep=not is_awake)
+        return replace(result, is_awake=is_awake, is_asleep=not is_awake, polls_slowly=self._sleep_state.polls_slowly)
 
     def _set_asleep(self, session_id: bytes, asleep: bool | None) -> None:
         """Mark a worker as asleep, so that enqueues notify it of new jobs, or as awake. None changes nothing.

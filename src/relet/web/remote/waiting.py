@@ -18,6 +18,8 @@ from relet.work.system.wakeup import Wake
 
 POLL_US = 250 * MS
 """The polling interval for stores that send no notifications."""
+RECHECK_US = 50 * MS
+"""How long after a notification to check once more, for transactions that were still committing and sent none."""
 PAUSE_S = 0.005
 """The pause after each check for new jobs.
 
@@ -68,12 +70,15 @@ class Waiters:
 
     def _listen(self, store: Store) -> None:
         notifier = store.notifier()
+        was_notified = False
         while not self._closed.wait(PAUSE_S):
             if notifier is None:
                 self._wake.wait(POLL_US)
-            elif not notifier.take():
-                self._wake.wait(5 * SECOND, (notifier.fileno(),))
-                notifier.take()
+            elif notifier.take():
+                was_notified = True
+            else:
+                self._wake.wait(RECHECK_US if was_notified else 5 * SECOND, (notifier.fileno(),))
+                was_notified = bool(notifier.take())
             if self._waiting:
                 self._wake_requests({queue for queue, _ in store.ranks(())})
 

@@ -409,7 +409,10 @@ class Consumer:
             exhausted = found < turn.request.limit and self.lanes.covered_all
             is_notified = self.poll_timer.has_notifier and not answer.is_awake
             self._settle_timer.record_claim(answer.claims, now, exhausted=exhausted, is_notified=is_notified)
-            self.poll_timer.record_claim(found, exhausted=exhausted, now=now, is_awake=answer.is_awake)
+            self._settle_timer.polls_slowly = answer.polls_slowly
+            self.poll_timer.record_claim(
+                found, exhausted=exhausted, now=now, is_awake=answer.is_awake, slowly=answer.polls_slowly
+            )
             if found and self._settle_timer.expects_job:
                 self.poll_timer.postpone(now + LINGER_US)
         soonest = min((one.delay_us for one in unsuccessful if one.to is State.SCHEDULED), default=None)

@@ -9,6 +9,8 @@ from __future__ import annotations
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, Rng
 
 FIRST_POLL_US = 5 * MS
+SLOW_POLL_US = 40 * MS
+"""The polling interval while all workers poll, so that the application's commits need not notify them."""
 FIRST_POLL_WITH_NOTIFIER_US = 500 * MS
 """The initial polling interval if the store notifies workers of new jobs.
 
@@ -74,18 +76,20 @@ class PollTimer:
             return FAR_PAST
         return self._last_claim_at + self._notify_delay_us if self._notified else min(self._poll_at, self._backup_at)
 
-    def record_claim(self, found: int, *, exhausted: bool, now: int, is_awake: bool = False) -> None:
+    def record_claim(
+        self, found: int, *, exhausted: bool, now: int, is_awake: bool = False, slowly: bool = False
+    ) -> None:
         """Schedule the next poll for jobs, after a poll has returned `found` jobs.
 
         - `exhausted`: the poll took all jobs that were ready.
         - `is_awake`: the store considers this worker busy, and so will not notify it of new jobs. The worker must then
-          keep polling at the shortest interval.
+          keep polling at the shortest interval, or at `SLOW_POLL_US` if `slowly` is set.
         """
         polled = not self.exhausted or now >= self._poll_at
         expects_more = found > 0 or is_awake
         if expects_more:
             self._notify_delay_us = 0
-            self._poll_us = FIRST_POLL_US
+            self._poll_us = min(SLOW_POLL_US, self._max_poll_us) if slowly else FIRST_POLL_US
         elif exhausted and self._notified:
             self._notify_delay_us = min(max(MS, self._notify_delay_us * 2), MAX_NOTIFY_DELAY_US)
         if (

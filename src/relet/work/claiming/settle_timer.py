@@ -57,6 +57,8 @@ class SettleTimer:
         self._claimed_at = FAR_PAST
         self._stream = 0
         self._stream_needed = MIN_STREAM
+        self.polls_slowly = False
+        """True while the worker spares a busy database. Results then linger too, because each turn also claims."""
 
     @property
     def expects_job(self) -> bool:
@@ -98,7 +100,7 @@ class SettleTimer:
             due_at = self._claimed_at + MAX_SETTLE_DELAY_US
         else:
             due_at = FAR_PAST
-        if may_linger and self.expects_job and all(map(_has_no_dependants, ended)):
+        if may_linger and (self.expects_job or self.polls_slowly) and all(map(_has_no_dependants, ended)):
             return max(due_at, self._claimed_at + LINGER_US)
         return due_at
 
