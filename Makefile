@@ -19,6 +19,7 @@
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
 #   make bench-everyday   only its tables of everyday and real work (12 min; needs Redis and RabbitMQ)   ARGS="--only real-work"
 #   make bench-ratios     the cost of Celery tasks, and of growth (10 min; needs redis-server)   ARGS="--rows get --rounds 5"
+#   make bench-commits    an application's commits on a slow disk (3 min; needs cc)   ARGS="--write" to update the manual
 #   make bench-faults     the same faults on Celery with Redis, RabbitMQ and Relet (12 min; needs both brokers)   ARGS="--faults kill"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make bench-page    one run of all benchmarks in the manual, which it updates (up to an hour; needs Redis, RabbitMQ, etcd and node)
@@ -38,7 +39,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system test-release check bench bench-peers bench-everyday bench-ratios bench-faults bench-page soak help
+.PHONY: demo orders orchestrator charts agency celery cluster test test-full test-system test-release check bench bench-peers bench-everyday bench-ratios bench-commits bench-faults bench-page soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -116,6 +117,9 @@ bench-everyday: $(COMPLETE)
 
 bench-ratios: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.ratios $(ARGS)
+
+bench-commits: $(COMPLETE)
+	$(BIN)/python -m benchmarks.peers.commits $(ARGS)
 
 bench-faults: $(COMPLETE)
 	$(BIN)/python -m benchmarks.faults $(ARGS)

@@ -20,6 +20,7 @@ RESULTS = ROOT / "build" / "figures"
 COMMANDS = {
     "everyday": ("benchmarks.peers.everyday",),
     "ratios": ("benchmarks.peers.ratios",),
+    "commits": ("benchmarks.peers.commits",),
     "peers": ("benchmarks.peers",),
     "flows": ("benchmarks.peers.flows",),
     "features": ("benchmarks", "--only", ",".join(PAGE_GROUPS)),

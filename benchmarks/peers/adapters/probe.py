@@ -10,6 +10,8 @@
     gets COUNT EVERY_MS    the same, but each call also waits for its job's result
     group COUNT WAIT       send one group, and print how long that takes. If WAIT is "get", also wait for its results
     hold PATH              enqueue a job whose first run sleeps until it is killed
+    orders COUNT RATE SECONDS
+                           fork COUNT producers, which together try to commit RATE orders a second, each with a job
     trickle EVERY_MS       enqueue no-op jobs until killed
     worker                 run jobs until killed
 
@@ -26,19 +28,23 @@ import asyncio
 import importlib
 import json
 import mmap
+import multiprocessing
 import os
+import random
 import statistics
 import struct
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, nullcontext
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 BATCH = 1000
 WARM_UP_JOBS = 20
+WARM_UP_SECONDS = 1
+INSERT_ORDER = "insert into orders (total) values (100)"
 STEPS = 10
 """The number of steps in each measured flow."""
 RUN_COUNTER = struct.Struct("<Qdd")
@@ -123,6 +129,10 @@ class Producer:
 
     async def hold(self, path: str) -> None:
         """Enqueue a job that calls `record_start`, and sleeps if that returns True."""
+        raise NotImplementedError
+
+    async def order(self) -> None:
+        """Commit a transaction that runs `INSERT_ORDER` and enqueues a job that calls `record_run`."""
         raise NotImplementedError
 
     async def pause(self, seconds: float) -> None:
@@ -244,6 +254,42 @@ async def trickle(producer: Producer, every_ms: str) -> None:
         await producer.pause(float(every_ms) / 1000)
 
 
+def orders(produce: Callable[[Command], None], count: str, rate: str, seconds: str) -> None:
+    """Let forked producers place orders at random times, and print when the warm-up ended as JSON.
+
+    A producer that is behind its times does not pause. The file `orders` gets the begin and the end of each transaction.
+    """
+    context = multiprocessing.get_context("fork")
+    all_ready = context.Barrier(int(count) + 1, timeout=60)
+
+    async def place_orders(producer: Producer, seed: int) -> None:
+        rng = random.Random(seed)
+        times = [await _timed_order(producer)]
+        all_ready.wait()
+        due = time.monotonic()
+        end = due + WARM_UP_SECONDS + float(seconds)
+        while max(due := due + rng.expovariate(float(rate) / int(count)), time.monotonic()) < end:
+            await producer.pause(max(0.0, due - time.monotonic()))
+            times.append(await _timed_order(producer))
+        with (bench_dir() / "orders").open("ab", buffering=0) as file:
+            file.write("".join(times).encode())
+
+    children = [context.Process(target=produce, args=(partial(place_orders, seed=n),)) for n in range(int(count))]
+    for child in children:
+        child.start()
+    all_ready.wait()
+    print(json.dumps({"began": time.monotonic() + WARM_UP_SECONDS}))
+    for child in children:
+        child.join()
+    sys.exit(any(child.exitcode for child in children))
+
+
+async def _timed_order(producer: Producer) -> str:
+    began = time.monotonic()
+    await producer.order()
+    return f"{began} {time.monotonic()}\n"
+
+
 Command = Callable[..., Coroutine[object, object, None]]
 COMMANDS: dict[str, Command] = {
     "one": enqueue_singly,
@@ -264,6 +310,8 @@ def main(module: str, command: str, *args: str) -> None:
     run = getattr(adapter, "run", asyncio.run)
     if command in ("install", "worker"):
         run(getattr(adapter, command)(url))
+    elif command == "orders":
+        orders(lambda each: run(_produce(adapter.producer(url), each, ())), *args)
     else:
         run(_produce(adapter.producer(url), COMMANDS[command], args))
 
