@@ -19,7 +19,8 @@ from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUna
 from relet.job.job import NewJob, Options
 from relet.store.connections import group_commit as shared_module
 from relet.store.open import open_store
-from relet.store.port.store import Enqueued, Store
+from relet.store.port.store import Store
+from relet.store.port.values import Enqueued
 from relet.store.shared import SharedStore
 
 IDS = Ids()

@@ -10,8 +10,7 @@ from relet.clock import HOUR, MINUTE, SECOND
 from relet.job.job import Claim, Options
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
-from relet.store.port.store import ClaimRequest, Lane
-from relet.store.port.values import JobProgress, JobUpdates
+from relet.store.port.values import ClaimRequest, JobProgress, JobUpdates, Lane
 from relet.testing.manual_worker import ManualWorker
 from tests.problems import incidents
 from tests.problems.incidents import LEASE_US, Repair, Shop

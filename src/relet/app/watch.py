@@ -15,7 +15,7 @@ from relet.store.port.rows import JobRow
 
 if TYPE_CHECKING:
     from relet.records.flows import StepInfo
-    from relet.store.port.insights import Insights
+    from relet.store.port.store import Insights
 
 LOG_PAGE = 500
 POLL_INTERVAL_US = 100_000

@@ -30,8 +30,8 @@ from relet.rules.limits.limits import format_rates, parse_rates
 from relet.rules.monitoring.cause import cause_key
 from relet.runtime.clock import MS
 from relet.store.port.admin import CustomerJob
-from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE
+from relet.store.port.store import Insights
 
 MAX_COUNTED = 2_000
 """How many recent jobs per state, and how many recent usage records, are read for per-customer statistics.

@@ -26,7 +26,7 @@ from relet.records.flows import FlowInfo, FlowSteps, StepInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
-from relet.store.port.insights import Insights
+from relet.store.port.store import Insights
 
 EventName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES)]
 StepLabel = Annotated[str, msgspec.Meta(min_length=1, max_length=2 * NAME_BYTES + 2)]

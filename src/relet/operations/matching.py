@@ -34,9 +34,8 @@ from relet.rules.limits.customer import CUSTOMER, TENANT, argument, field_value
 from relet.rules.monitoring.cause import cause_key
 from relet.rules.monitoring.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.rules.webhooks import webhook
-from relet.store.port.insights import Insights
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow
-from relet.store.port.store import Store
+from relet.store.port.store import Insights, Store
 
 PENDING_STATES = (State.WAITING, State.SCHEDULED, State.READY)
 _FAILURES = (

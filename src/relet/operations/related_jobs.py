@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from relet.job.job import options_of
-from relet.store.port.insights import Insights
 from relet.store.port.page import next_id
 from relet.store.port.rows import DeadFilter, JobRow
+from relet.store.port.store import Insights
 
 MAX_MEMBERS = 10_000
 MAX_DEAD_LETTERS = 100

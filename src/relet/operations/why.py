@@ -20,7 +20,7 @@ from relet.records.worker_advice import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
 from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.breaker_waits import closed_breakers
-from relet.store.port.insights import Insights
+from relet.store.port.store import Insights
 
 
 @query("jobs.why", "/jobs/{id}/why")

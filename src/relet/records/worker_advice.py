@@ -11,8 +11,8 @@ from relet.records.workers import NO_PID
 from relet.rules.why.worker_advice import WorkerKind, worker_to_start
 from relet.runtime.clock import DAY
 from relet.runtime.forksafe import cached_property
-from relet.store.port.insights import Insights
 from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.store import Insights
 
 RECENT_SESSIONS_US = 7 * DAY
 NEWEST_JOBS = 20

@@ -1,1 +1,1 @@
-"""Job storage: the interface that every database engine implements (`port`), and the engines themselves."""
+"""Job storage: the store's methods, their argument and result types (`port`), and the database engines."""

@@ -27,8 +27,17 @@ from relet.runtime.clock import Clock, Rng
 from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.run_locks import RunMark
-from relet.store.port.store import ClaimRequest, EffectsTransaction, JobUpdates, Lane, SessionInfo, SessionStats, Store
-from relet.store.port.values import JobUpdate, JobUsage, LogLine
+from relet.store.port.store import EffectsTransaction, Store
+from relet.store.port.values import (
+    ClaimRequest,
+    JobUpdate,
+    JobUpdates,
+    JobUsage,
+    Lane,
+    LogLine,
+    SessionInfo,
+    SessionStats,
+)
 from relet.testing.crashes import RecordHook
 from relet.testing.loops import HarnessLoop, TestLoop
 from relet.work.chunk_fill import fill_chunk

@@ -52,7 +52,8 @@ from relet.store.external_tx.receipts import (
     take_receipt,
 )
 from relet.store.external_tx.run_session import SESSION_WATCHER, RunSession, limited_wait
-from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait, RunLocksPort, RunMark
+from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait, RunMark
+from relet.store.port.store import Store
 from relet.store.shared import SharedStore
 
 _LOG = get_logger("relet.atomic")
@@ -368,7 +369,7 @@ def _report_outage(app: AtomicApp, database: ApplicationDatabase, claim: Claim, 
         _report(app, lambda store: store.report_database_wait(wait))
 
 
-def _report(app: AtomicApp, write: Callable[[RunLocksPort], None]) -> None:
+def _report(app: AtomicApp, write: Callable[[Store], None]) -> None:
     """Tell the store why the job is postponed, so that every process lists the problem if it lasts."""
 
     def report() -> None:

@@ -18,8 +18,8 @@ from typing import Any
 
 from relet.cli.demo.workload import Effect, Measured, digest, measure_file
 from relet.job.state import State
-from relet.store.port.insights import Insights
 from relet.store.port.rows import DeadFilter
+from relet.store.port.store import Insights
 from relet.store.port.values import uuid_of
 
 

@@ -23,8 +23,7 @@ from relet.operations.python import run_operation
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.run_conditions import serves
 from relet.runtime.clock import SECOND
-from relet.store.port.insights import JobFilter
-from relet.store.port.rows import JobRow
+from relet.store.port.rows import JobFilter, JobRow
 
 MAX_LISTED = 1000
 _QUESTIONS = (

@@ -15,8 +15,7 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.output import safe_text
 from relet.records.status import Finding
 from relet.settings import Settings
-from relet.store.port.insights import Insights
-from relet.store.port.store import Store
+from relet.store.port.store import Insights, Store
 from relet.store.schema import SchemaState
 
 Findings = Iterator[Finding]

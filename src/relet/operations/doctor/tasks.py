@@ -22,8 +22,8 @@ from relet.operations.doctor.findings import Findings, note, ok, warning
 from relet.operations.matching import internal_jobs
 from relet.records.formatting import plural
 from relet.store.external_tx.application import ApplicationDatabase
-from relet.store.port.insights import Insights
 from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.store import Insights
 
 MAX_LISTED = 5
 MAX_JOBS_CHECKED = 5_000

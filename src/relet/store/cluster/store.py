@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from relet.store.cluster.db_connection import ClusterDbConnection
-from relet.store.port.insights import Insights
 from relet.store.port.rows import JobRow
+from relet.store.port.store import Insights
 from relet.store.port.values import SessionInfo
 from relet.store.sqlite.insights import SqliteInsights
 from relet.store.sqlite.store import SqliteStore

@@ -90,6 +90,10 @@ class StoreMethods:
     _db: DbConnection
     real_clock: Clock
     isolation = Isolation()
+    """The error policy for background work such as deleting old jobs.
+
+    It decides whether a damaged row is skipped or its error is raised. The default is to raise.
+    """
 
     def _write_batch(self, name: str, work: BatchWork[R], limit: int = NO_LIMIT) -> list[R]:
         """Run background work, such as deleting old jobs, on up to `limit` rows in one write transaction.

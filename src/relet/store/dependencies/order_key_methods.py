@@ -30,10 +30,17 @@ Jobs with the same order key run one at a time. The transaction unblocks each jo
 
 
 class OrderKeyMethods(StoreMethods):
-    """The store methods for jobs that must run in order. See `relet.store.port.order.OrderPort`."""
+    """Store methods for order keys. Jobs with the same order key run one at a time, in the order of their commits.
+
+    Only the first of them is ever scheduled, ready or running. Method names call the jobs of one key a "line".
+    """
 
     @retry_transient
     def release_line(self, job_id: bytes) -> bool:
+        """Unblock the jobs that must run in order after this job. The job itself is left unchanged.
+
+        Returns False if the job is not the first among the jobs with its order key.
+        """
         with self._db.write() as tx:
             is_head = bool(run_script(tx, order_keys.lock([job_id])))
             advance(tx, order_keys.leave([job_id]))
@@ -41,6 +48,7 @@ class OrderKeyMethods(StoreMethods):
 
     @retry_transient
     def skip_dead(self, job_id: bytes, by: str, notes: str) -> bool:
+        """Resolve a dead letter, and unblock the jobs that must run in order after it. Returns False if it is not dead."""
         with self._db.write() as tx:
             is_dead = tx.run("dead_resolve", job_id=job_id, by=storable(by), notes=storable(notes)) > 0
             if is_dead:
@@ -48,6 +56,14 @@ class OrderKeyMethods(StoreMethods):
             return is_dead
 
     def sweep_lines(self, after: str, limit: int) -> str | None:
+        """Unblock jobs that are stuck waiting for an earlier job that has already finished.
+
+        Jobs with the same order key run one after another. The next one can get stuck if an older version of Relet, or
+        the application's own transaction, finished the previous one.
+
+        One call checks up to `limit` order keys, starting after the key `after`. Returns the key to continue from, or
+        None at the end.
+        """
         with self._db.read() as tx:
             page = tx.all("order_heads", after=after, limit=limit)
             dead = run_script(tx, order_keys.continuing([head for _, head, is_dead, _ in page if is_dead]))

@@ -77,6 +77,11 @@ class DependencyMethods(StoreMethods):
     """The store methods that resolve and repair dependencies, shared by all database engines."""
 
     def resolve_dependencies(self, limit: int) -> int:
+        """Link up to `limit` newly enqueued jobs to the jobs that they depend on. Return how many were processed.
+
+        If a dependency has already finished, the new job may become ready or be cancelled now. Enqueueing normally does
+        this work itself, but skips it inside the application's own transaction.
+        """
         found, busy = self._resolve_once(limit)
         for wait_us in RETRY_DELAYS_US:
             if not busy:
@@ -110,6 +115,11 @@ class DependencyMethods(StoreMethods):
             return start_arrivals(tx, limit)
 
     def continue_fan_out(self) -> bool:
+        """Update the next chunk of jobs that were waiting for a job or batch that has now finished.
+
+        A job or batch with very many dependent jobs needs several calls. Returns False if there is nothing left to
+        update.
+        """
         return self.isolation.with_fallback(
             "notify children", self._notify_next_children, self._notify_children_by_parent
         )
@@ -130,6 +140,10 @@ class DependencyMethods(StoreMethods):
         return any(progress)
 
     def verify_waiting(self, after: bytes, limit: int) -> VerifyResult:
+        """Repair jobs that are in the state `waiting` although they no longer have anything to wait for.
+
+        One call checks the next `limit` waiting jobs after the id `after`.
+        """
         with self._db.read() as tx:
             page = tx.all("repair_waiting_page", past=after, limit=limit)
             if not page:
@@ -142,6 +156,7 @@ class DependencyMethods(StoreMethods):
         return VerifyResult(tuple(job_id for batch in repaired for job_id in batch), last)
 
     def verify_batch(self, after: bytes) -> VerifyResult:
+        """Check the job counts of the next unfinished batch after the id `after`, and repair them if they are wrong."""
         rows = self._read_rows("repair_next_batch", past=after)
         if not rows:
             return VerifyResult((), None)
@@ -150,9 +165,10 @@ class DependencyMethods(StoreMethods):
         return VerifyResult((batch,) if any(was_wrong) else (), batch)
 
     def ready_prerequisites(self, job_ids: Sequence[bytes]) -> list[ReadyPosition]:
-        """Return the ready jobs that the given jobs depend on, directly or indirectly.
+        """Return the ready jobs that must run before these jobs or batches can finish, with their queue positions.
 
-        A given job that is itself ready is returned too.
+        That includes the given jobs themselves and everything that they wait for. If there are very many, only some are
+        returned.
         """
         ready: list[ReadyPosition] = []
         seen = set(job_ids)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from relet.job.steps import StepRow, awaited_breaker
-from relet.store.port.insights import Insights
+from relet.store.port.store import Insights
 
 
 def closed_breakers(insights: Insights, rows: Iterable[StepRow]) -> set[str]:

@@ -1,4 +1,4 @@
-"""Keep the values of adapters, and hand out the notices of ended jobs. See `relet.store.port.adapters`.
+"""Keep the values of adapters, and hand out the notices of ended jobs.
 
 The writes are scripts, so that they can also run in the application's own transaction.
 """
@@ -85,25 +85,29 @@ def relate_jobs(jobs: Sequence[NewJob], keep_us: int) -> SqlScript[None]:
 
 
 class AdapterMethods(StoreMethods):
-    """The SQL implementation of `AdapterPort`."""
+    """The store methods for an adapter's values, and for the jobs whose end it must report to its library."""
 
     @retry_transient
     def write_values(self, script: Callable[[], SqlScript[T]]) -> T:
+        """Run a script of `relet.store.jobs.adapters` in a transaction, and return its result."""
         with self._db.write() as tx:
             return run_script(tx, script())
 
     @retry_transient
     def put_value(self, key: str, field: str, value: str, keep_us: int) -> None:
+        """Set one field of a key, in one round trip. It expires after `keep_us`."""
         with self._db.single_write() as tx:
             run_script(tx, put_value(key, field, value, keep_us))
 
     @retry_transient
     def add_value(self, key: str, value: str, keep_us: int) -> bool:
+        """Store a value in one round trip, unless its key has one, even an expired one. Return whether it was stored."""
         with self._db.single_write() as tx:
             return tx.run("adapter_value_add", key=key, value=value, keep_us=keep_us) > 0
 
     @retry_transient
     def mark_claims(self, claims: Mapping[str, ClaimKey], keep_us: int) -> set[str]:
+        """Give an empty value to each key whose claim still holds its job, in one round trip. Return those keys."""
         rows = [
             {"key": key, "job_id": job_id, "epoch": epoch, "keep_us": keep_us}
             for key, (job_id, epoch) in sorted(claims.items(), key=itemgetter(1))
@@ -113,11 +117,16 @@ class AdapterMethods(StoreMethods):
 
     @retry_transient
     def read_values(self, keys: Sequence[str]) -> list[tuple[str, str]]:
+        """Return the key and the value of each unexpired field of these keys."""
         with self._db.single_read() as tx:
             return tx.each("adapter_values", [{"key": key} for key in keys])
 
     @retry_transient
     def take_end_notice(self, tasks: Container[str], hold_us: int) -> bytes | None:
+        """Return a cancelled or dead job of these tasks whose end has not been reported, or None.
+
+        The job is returned again after `hold_us`, unless `delete_end_notice` is called.
+        """
         with self._db.single_read() as tx:
             due = [task for (task,) in tx.all("end_notice_tasks") if task in tasks]
         for task in due:
@@ -128,10 +137,12 @@ class AdapterMethods(StoreMethods):
         return None
 
     def delete_end_notice(self, job_id: bytes) -> None:
+        """Record that the end of this job has been reported."""
         self._write_one("end_notice_delete", job_id=job_id)
 
     @retry_transient
     def cancel_unless_running(self, job_id: bytes, reason: str, by: str) -> bool:
+        """Cancel a job that waits for its next run, and return whether it did."""
         with self._db.write() as tx:
             tx.run("cancel_request", job_id=job_id, reason=reason, by=by, grace_us=0)
             state = find_and_cancel(tx, [job_id])[job_id]
@@ -140,4 +151,5 @@ class AdapterMethods(StoreMethods):
             return state in (State.WAITING, State.SCHEDULED, State.READY)
 
     def prune_adapter_rows(self, limit: int) -> bool:
+        """Delete a batch of expired values, and of notices about deleted jobs. Return whether more may remain."""
         return max(self._write_one(name, limit=limit) for name in ("adapter_value_prune", "end_notice_prune")) == limit

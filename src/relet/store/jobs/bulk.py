@@ -24,17 +24,30 @@ class BulkMethods(StoreMethods):
 
     @retry_transient
     def begin_bulk(self, action_id: bytes, request: str, by: str) -> None:
+        """Add a bulk action in the state "selecting". Repeating the call does not add a second one."""
         with self._db.write() as tx:
             tx.run("bulk_new", id=action_id, request=request, by=storable(by))
 
     @retry_transient
     def lease_bulk(self, action_id: bytes, token: bytes, lease_us: int) -> BulkRow | None:
+        """Lock a bulk action, such as a mass retry, for `lease_us` microseconds, in order to process its next jobs.
+
+        Returns None if the action has finished, or if another caller has locked it.
+        """
         with self._db.write() as tx:
             rows = tx.all("bulk_lease", id=action_id, token=token, lease_us=lease_us)
             return BulkRow(*rows[0]) if rows else None
 
     @contextmanager
     def fence_bulk(self, row: BulkRow, token: bytes) -> Generator[list[BulkItem] | None]:
+        """Open a transaction in which a bulk action, such as a mass retry, changes its next jobs.
+
+        The `with` block receives an empty list, and must append a `BulkItem` for each job that it handles. The items
+        are committed together with the block's store calls. Until then, no other process can take over the bulk action
+        or change its state.
+
+        If that has already happened since `lease_bulk`, the block receives None instead of a list.
+        """
         with self._db.long_transaction() as tx:
             items = list[BulkItem]()
             yield items if tx.all("bulk_fence", id=row.id, token=token, state=row.state) else None
@@ -42,6 +55,11 @@ class BulkMethods(StoreMethods):
 
     @retry_transient
     def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
+        """Save the progress of a bulk action, such as a mass retry, and release the lock taken with `lease_bulk`.
+
+        Does nothing if the caller has already lost that lock. `state` becomes the action's new state, unless an
+        operator has stopped or undone the action in the meantime.
+        """
         with self._db.write() as tx:
             if tx.run("bulk_release", id=row.id, token=token, position=row.position):
                 _write_items(tx, row, items)
@@ -49,6 +67,7 @@ class BulkMethods(StoreMethods):
 
     @retry_transient
     def move_bulk(self, action_id: bytes, former: Sequence[str], state: str) -> bool:
+        """Change the state of a bulk action. Returns False if it was in none of the `former` states."""
         with self._db.write() as tx:
             return any(_change_state(tx, action_id, former_state, state) for former_state in former)
 
@@ -80,27 +99,42 @@ class BulkReading(StoreMethods):
     """Read-only queries for bulk actions."""
 
     def bulk_actions(self, limit: int, only: bytes | None = None) -> list[BulkRow]:
+        """Return the newest bulk actions, or just the one whose id is `only`."""
         with self._db.read() as tx:
             rows = tx.all("bulk_rows", least=only or FIRST_ID, before=only or LAST_ID, limit=page_size(limit))
             return [BulkRow(*row) for row in rows]
 
     def open_bulk_actions(self) -> list[bytes]:
+        """Return the ids of the bulk actions that have work left, oldest first."""
         return [action_id for (action_id,) in self._read_rows("bulk_open")]
 
     def bulk_items(self, action_id: bytes, outcome: str, limit: int, after: bytes | None = None) -> list[BulkItem]:
+        """Return a page of the jobs that a bulk action has handled with this outcome, such as "skipped", oldest first."""
         with self._db.read() as tx:
             rows = tx.all("bulk_items", id=action_id, outcome=outcome, past=after or FIRST_ID, limit=page_size(limit))
             return [BulkItem(*row) for row in rows]
 
     def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
+        """Return a page of a bulk action's unprocessed jobs, keeping only the jobs in the state `waiting`.
+
+        The page starts below the job id `before`, newest first. `limit` is applied before the filter on state, so more
+        pages may follow a short page.
+        """
         rows = self._read_rows("bulk_items_waiting", id=action_id, before=before or LAST_ID, limit=page_size(limit))
         return [BulkItem(*row) for row in rows]
 
     def jobs_by_id(self, job_ids: Sequence[bytes]) -> dict[bytes, JobRow]:
+        """Return the row of each of these jobs that exists."""
         with self._db.read() as tx:
             return {row[0]: job_row(row) for row in tx.each("insight_job", job_params(job_ids))}
 
     def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
+        """Return these facts about each job, by job id.
+
+        - Whether it depends on other jobs.
+        - Whether it is a flow.
+        - When it is due, unless a customer's pause or throttle, or a circuit breaker, has postponed it.
+        """
         with self._db.read() as tx:
             return {
                 job_id: JobTies(bool(has_parents), bool(is_flow), None if postponed_by else run_at)
@@ -108,5 +142,6 @@ class BulkReading(StoreMethods):
             }
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
+        """Count the jobs of a bulk action by outcome."""
         with self._db.read() as tx:
             return {outcome: int(count) for outcome, count in tx.all("bulk_counts", id=action_id)}

@@ -22,6 +22,10 @@ class ChunkMethods(StoreMethods):
 
     @retry_transient
     def ready_items(self, lanes: Sequence[Lane], task: str, tenant: str | None, limit: int) -> list[ReadyItem]:
+        """Return the first `limit` ready jobs of a task in each lane, by priority, without claiming them.
+
+        With a `tenant`, return that tenant's jobs, and the jobs that were returned to the front of a lane.
+        """
         # A job that is returned to the front gets a negative position, and has no tenant there.
         search = {"task": task, "tenant": tenant, "limit": limit, "seq": _END_OF_LANE if tenant is None else 0}
         searches = [search | {"queue": lane.queue, "rank": lane.rank} for lane in lanes]
@@ -32,15 +36,25 @@ class ChunkMethods(StoreMethods):
 
     @retry_transient
     def blocked_for(self, keys: Collection[GateKey]) -> int:
+        """Return for how many microseconds at least one of these keys of limits will keep jobs waiting, or else 0.
+
+        A key that has no free slot does so for ever, as far as the holders of its slots are concerned.
+        """
         with self._db.read() as tx:
             rows = tx.each("gate_blocks", [{"limit_name": name, "key": key} for name, key in keys])
         return max((_blocked_for(*row) for row in rows), default=0)
 
     def paused_queues(self) -> frozenset[str]:
+        """Return the names of the queues that are paused now."""
         with self._db.single_read() as tx:
             return frozenset(queue for (queue,) in tx.all("queues_paused"))
 
     def count_call(self, session_id: bytes, queue: str, items: Mapping[ClaimKey, int], *, starts: bool) -> bool:
+        """Stop counting these claims against their queue's limit. `items` holds the flags of each claim.
+
+        With `starts`, count one call in their place if the limit has room, and return whether it had. That call counts
+        as running until the item that is listed first is settled. A repeated request counts another start.
+        """
         # The first item stands for the call. Of the others, only those from a regular claim were counted.
         keys = [key for n, (key, flags) in enumerate(items.items()) if n == 0 or flags & Flag.COUNTED]
         fences = [{"job_id": job_id, "session_id": session_id, "epoch": epoch} for job_id, epoch in keys]

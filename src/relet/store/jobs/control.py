@@ -34,20 +34,35 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
     """Store methods through which operators control jobs, queues and workers."""
 
     def cancel(self, job_id: bytes, reason: str, by: str, grace_us: int) -> State | None:
+        """Cancel a job that is not running, or request that its worker cancel it.
+
+        Returns the state that the job was in, or None if it does not exist.
+        """
         return self.cancel_many([job_id], reason, by, grace_us)[job_id]
 
     @retry_transient
     def cancel_many(self, job_ids: Sequence[bytes], reason: str, by: str, grace_us: int) -> dict[bytes, State | None]:
+        """Cancel several jobs in one transaction, like `cancel`. Returns the previous state of each job."""
         request = {"reason": storable(reason), "by": storable(by), "grace_us": grace_us}
         with self._db.write() as tx:
             tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in sorted(set(job_ids))])
             return find_and_cancel(tx, job_ids)
 
     def honour_cancels(self, limit: int) -> int:
+        """Cancel the jobs that got a cancel request while running, but were queued again, for example for a retry.
+
+        Returns the number of jobs cancelled.
+        """
         return min(limit, sum(self._write_batch("cancel requests", _honour_cancels, limit)))
 
     @retry_transient
     def delete_job(self, job_id: bytes, *, for_good: bool = False) -> State | None:
+        """Delete a succeeded or cancelled job with its history. A job in any other state is left unchanged.
+
+        `for_good` also erases its Celery result and its corrected arguments in the audit log.
+
+        Returns the state that the job was in, or None if it does not exist.
+        """
         with self._db.write() as tx:
             ended = tx.all("lock_finished", job_id=job_id)
             if not ended:
@@ -58,6 +73,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
 
     @retry_transient
     def delete_many_finished(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> dict[bytes, State]:
+        """Delete many finished jobs, and return their former states. Skips the jobs that `delete_job` would not delete."""
         with self._db.write() as tx:
             locked = tx.each("lock_finished", job_params(sorted(set(job_ids))))
             states = {job_id: State(outcome) for job_id, outcome in locked}
@@ -66,9 +82,11 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             return {job_id: states[job_id] for job_id in deleted}
 
     def close_queue(self, queue: str, by: str, reason: str) -> None:
+        """Close a queue so that it drains: new jobs are refused, and existing jobs still run."""
         self._write_one("queue_close", queue=queue, by=storable(by), reason=storable(reason))
 
     def close_open_queue(self, queue: str, by: str, reason: str) -> bool:
+        """Close a queue like `close_queue`, but return False and change nothing if it is already closed."""
         return self._write_one("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
 
     @retry_transient
@@ -81,6 +99,11 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         created_before: int = ANY_TIME,
         spared_task: str = "",
     ) -> int:
+        """Cancel up to `limit` jobs of a queue that are not running. Returns their number.
+
+        A `window` restricts this to its state. For waiting and scheduled jobs, which have no index by queue, its range
+        of ids applies too. The jobs of `spared_task`, and those enqueued at or after `created_before`, are left alone.
+        """
         reason = storable(f"queue {queue} purged by {by}")
         selection = {"queue": queue, "created_before": created_before, "task": spared_task}
         with self._db.write() as tx:
@@ -92,6 +115,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             return len(purged)
 
     def request_worker_exit(self, session_id: bytes, action: str) -> bool:
+        """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""
         return self._write_one("session_request", session_id=session_id, verb=action) > 0
 
 

@@ -77,6 +77,14 @@ class DeadLetterMethods(StoreMethods):
         *,
         dependents: bool = False,
     ) -> bool:
+        """Make a dead job ready again, optionally with new arguments.
+
+        `keys` has new values for the fields of `Options` that depend on the arguments, such as `unique` and `order`.
+        With `dependents`, the same transaction restores the jobs that were cancelled because of this one.
+
+        Its counters of attempts, crashes and so on are reset. The count of how often it was claimed is not reset.
+        Returns False if the job is not in the dead letters. Raises UniqueConflict if its unique key is taken.
+        """
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             letters = _lock_letters(tx, [job_id])
@@ -101,6 +109,7 @@ class DeadLetterMethods(StoreMethods):
 
     @retry_transient
     def restore_dependents(self, job_id: bytes, by: str) -> bool:
+        """Restore the jobs that an earlier retry of this job has left cancelled. Return whether there were any."""
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             return restore_after_retry(tx, job_id, by)
@@ -109,6 +118,12 @@ class DeadLetterMethods(StoreMethods):
     def retry_flow_from(
         self, job_id: bytes, step: str, by: str, *, dry_run: bool = False, dependents: bool = False
     ) -> list[StepRow] | None:
+        """Retry a dead or waiting flow from the step labelled `step`, so that this step and all later ones run again.
+
+        Steps are ordered by when the flow first requested them. Returns the steps that were reset, or None if the job
+        is neither dead nor an active flow. Raises NotFound if it has no such step, Refused if it is running or a step
+        cannot be reset, and UniqueConflict as `retry_dead` does.
+        """
         if dry_run:
             with self._db.read() as tx:
                 is_known = tx.all("dead_letter", job_id=job_id) or _is_active_flow(tx, job_id)
@@ -130,6 +145,10 @@ class DeadLetterMethods(StoreMethods):
 
     @retry_transient
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str, *, dependents: bool = False) -> list[bytes]:
+        """Retry several dead jobs in one transaction, and return their ids.
+
+        A job whose unique key is taken stays dead.
+        """
         notify_remaining_children(self._db, job_ids)
         while True:
             try:
@@ -139,12 +158,22 @@ class DeadLetterMethods(StoreMethods):
                 job_ids = [job_id for job_id in job_ids if job_id != refusal.job_id]
 
     def resolve_dead(self, job_id: bytes, resolved: bool, by: str, notes: str) -> bool:
+        """Mark a dead letter as resolved or unresolved, with user, time and notes.
+
+        Returns False if the job is not dead.
+        """
         return bool(self.resolve_many_dead({job_id: notes}, resolved, by))
 
     @retry_transient
     def resolve_many_dead(
         self, notes: Mapping[bytes, str], resolved: bool, by: str, epochs: Mapping[bytes, int] | None = None
     ) -> list[bytes]:
+        """Mark several dead letters as resolved or unresolved, and return the ids of those that changed.
+
+        - `notes`: the note to save, by job id.
+        - `epochs`: for each job, the number of the failed run that the caller looked at. If the job has been retried
+          and has failed again since then, it is skipped, because the caller has not seen the new failure.
+        """
         with self._db.write() as tx:
             locked = tx.each("dead_lock_epoch", [{"job_id": job_id} for job_id in sorted(notes)])
             job_ids = [job_id for job_id, epoch in locked if epochs is None or epochs[job_id] == epoch]
@@ -154,6 +183,7 @@ class DeadLetterMethods(StoreMethods):
 
     @retry_transient
     def delete_dead(self, job_id: bytes, *, for_good: bool = False) -> bool:
+        """Permanently delete a dead letter and its job. Returns False if the job is not in the dead letters."""
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             if not _lock_letters(tx, [job_id]):
@@ -164,6 +194,7 @@ class DeadLetterMethods(StoreMethods):
 
     @retry_transient
     def delete_many_dead(self, job_ids: Sequence[bytes], *, for_good: bool = False) -> list[bytes]:
+        """Delete many dead letters, and return their ids. Skips those that `delete_dead` would not delete."""
         notify_remaining_children(self._db, job_ids)
         with self._db.write() as tx:
             deleted = unneeded(tx, [letter.job_id for letter in _lock_letters(tx, job_ids)], is_dead=True)
@@ -431,15 +462,18 @@ class DeadLetterReading(StoreMethods):
     """Read-only queries for dead letters."""
 
     def dead_letter(self, job_id: bytes) -> DeadRow | None:
+        """Return one dead letter, resolved or not, or None if the job is not dead."""
         return next((_dead_row(row) for row in self._read_rows("dead_letter", job_id=job_id)), None)
 
     def dead_letters(self, job_ids: Sequence[bytes]) -> dict[bytes, DeadRow]:
+        """Return the dead letter of each of these jobs that has one."""
         with self._db.read() as tx:
             return {
                 row[0]: _dead_row(row) for row in tx.each("dead_letter", [{"job_id": job_id} for job_id in job_ids])
             }
 
     def dead(self, wanted: DeadFilter) -> list[DeadRow]:
+        """Return a page of the dead letters that match the filter, newest first."""
         before = wanted.before or LAST_ID
         size = page_size(wanted.limit)
         with self._db.read() as tx:
@@ -453,6 +487,7 @@ class DeadLetterReading(StoreMethods):
             return [_dead_row(row) for row in rows]
 
     def dead_count(self, wanted: DeadFilter, cap: int = 100_000) -> int:
+        """Count the dead letters that match the filter, up to `cap`. The filter's `limit` is ignored."""
         if wanted == _UNRESOLVED:
             return int(self._read_rows("dead_unresolved", cap=cap)[0][0])
         with self._db.read() as tx:
@@ -461,14 +496,23 @@ class DeadLetterReading(StoreMethods):
             return int(tx.all("dead_count", before=wanted.before or LAST_ID, cap=cap, **_conditions(wanted))[0][0])
 
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
+        """Return (job id, task, start of the error text, failure time) of unresolved dead letters, newest first.
+
+        At most `cap` are read. `relet.rules.monitoring.cause` groups them into failure causes.
+        """
         return self._read_rows("dead_failures", task=task, queue=queue, cap=cap)
 
     def recent_dead_jobs(
         self, task: str, queue: str, since_at: int, limit: int
     ) -> list[tuple[str, str, str, str | None]]:
+        """Return (task, error, args, options) of the newest unresolved dead letters that failed since `since_at`.
+
+        An empty `task` or `queue` matches any name.
+        """
         return self._read_rows("dead_owners", task=task, queue=queue, since_at=since_at, before=LAST_ID, limit=limit)
 
     def dead_stats(self, cap: int = 100_000) -> list[tuple[str, int, int]]:
+        """Return (queue, total, resolved) counts over the newest `cap` dead letters."""
         return [(queue, int(total), int(resolved)) for queue, total, resolved in self._read_rows("dead_stats", cap=cap)]
 
 

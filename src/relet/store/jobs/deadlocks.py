@@ -49,6 +49,10 @@ class DeadlockMethods(StoreMethods):
     """The store method that cancels a flow's child job if the flow and the child wait for each other."""
 
     def cancel_deadlocked_children(self, after: bytes, limit: int) -> VerifyResult:
+        """Break deadlocks in which a flow's child job depends on that same flow, by cancelling the child.
+
+        One call checks the next `limit` waiting jobs after the id `after`.
+        """
         with self._db.read() as tx:
             page = tx.all("repair_waiting_page", past=after, limit=limit)
             if not page:

@@ -1,4 +1,4 @@
-"""Record and look up the fingerprints of the workers' code. See `relet.store.port.fingerprints`."""
+"""Record and look up fingerprints, which identify the versions of a task's argument classes."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from relet.store.db.db_connection import Tx
 
 
 class FingerprintMethods(StoreMethods):
-    """The SQL implementation of `FingerprintPort`."""
+    """The store methods that tell a worker whether another version of the code is coming or has gone."""
 
     def record_fingerprints(self, fingerprints: Mapping[str, str]) -> None:
+        """Record that workers have these fingerprints, by task name. `open_session` does this for a Python worker."""
         if fingerprints:
             with self._db.write() as tx:
                 write_fingerprints(tx, fingerprints)
 
     def other_code(self, session_id: bytes, task: str, queue: str, fingerprint: str) -> OtherCode:
+        """Return what the worker of this session must assume about the code that has this fingerprint of a task."""
         with self._db.read() as tx:
             times = tx.all("fingerprint_times", session_id=session_id, task=task, fingerprint=fingerprint)
             workers = tx.all("fingerprint_workers", session_id=session_id)

@@ -34,14 +34,24 @@ class HoldMethods(StoreMethods):
     """Store methods that pause or throttle a customer, and postpone and wake its jobs."""
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
+        """Pause a customer's jobs, or throttle them to a rate.
+
+        Replaces any earlier pause or throttle of that customer.
+        """
         settings = {"rate": rate, "until_at": until_at, "by": storable(by), "reason": storable(reason)}
         self._write_one("hold_put", key=hold_name(field, value), field=field, value=value, **settings)
 
     def end_hold(self, name: str) -> bool:
+        """End a customer's pause or throttle. Returns False if it was not in force."""
         return self._write_one("hold_end", key=name) > 0
 
     @retry_transient
     def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
+        """Postpone jobs because their customer is paused or throttled, and return the ids of the postponed jobs.
+
+        `hold` is the name of that pause or throttle. Only jobs that are ready, or that wait for a per-key limit, are
+        affected.
+        """
         with self._db.write() as tx:
             pending, _ = lock_pending_jobs(tx, job_ids)
             waiting = job_params(job.job_id for job in pending if job.state is State.WAITING)
@@ -55,6 +65,10 @@ class HoldMethods(StoreMethods):
 
     @retry_transient
     def wake_held(self, limit: int) -> int:
+        """Wake jobs that were postponed for a paused or throttled customer, if they may run now.
+
+        Wakes at most `limit` jobs per customer, and returns the total number.
+        """
         holds = [(CustomerHold(*row), now) for *row, now, has_jobs in self._read_rows("hold_rows") if has_jobs]
         woken: list[int] = []
         for hold, now in holds:
@@ -112,12 +126,24 @@ class HoldReading(StoreMethods):
     """Read-only queries for the pauses and throttles of customers, and for jobs and usage by customer."""
 
     def holds(self) -> list[CustomerHold]:
+        """Return the customer pauses and throttles that are in force."""
         return [hold for *row, now, _ in self._read_rows("hold_rows") if (hold := CustomerHold(*row)).is_active(now)]
 
     def customer_jobs(self, since_at: int, cap: int) -> list[CustomerJob]:
+        """Return recent jobs, so that they can be grouped by customer.
+
+        Covers the newest `cap` jobs of each unfinished state, and up to `cap` unresolved dead letters that failed since
+        `since_at`.
+        """
         return list(map(CustomerJob._make, self._read_rows("customer_jobs", since_at=since_at, cap=cap)))
 
     def older_customer_jobs(self, state: State, skip: int, without: str, cap: int) -> list[CustomerJob]:
+        """Sample the oldest jobs in `state`, to find more customers when one customer has most of the newest jobs.
+
+        - `skip`: how many of the newest jobs to ignore, because the caller has already read them with `customer_jobs`.
+        - `without`: the id of that busy customer. A job is ignored if its arguments or options contain this id.
+        - `cap`: the maximum number of jobs to return. At most ten times as many are examined.
+        """
         with self._db.read() as tx:
             newest = tx.all("insight_window", before=LAST_ID, n=skip, state=state.value)
             if not newest:
@@ -127,4 +153,8 @@ class HoldReading(StoreMethods):
         return [CustomerJob(state.value, task, args, options) for task, args, options in rows]
 
     def customer_usage(self, since_at: int, cap: int) -> list[CustomerUsage]:
+        """Return the resource usage, such as tokens, that jobs have reported since `since_at`, for totals by customer.
+
+        Only the newest `cap` reports are read.
+        """
         return list(map(CustomerUsage._make, self._read_rows("customer_usage", since_at=since_at, cap=cap)))

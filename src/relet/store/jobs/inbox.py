@@ -38,6 +38,10 @@ class InboxMethods(StoreMethods):
     """The store method that creates jobs from the rows that SQL clients insert into the table `inbox`."""
 
     def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
+        """Turn up to `limit` of the oldest rows of the table `inbox` into jobs. Invalid rows become dead letters.
+
+        A row whose queue is closed stays in the table, and is skipped until the queue reopens.
+        """
         batches = self._write_batch("inbox rows", partial(_process_rows, builder), limit)
         return InboxBatch(
             sum(batch.rows for batch in batches),
@@ -51,6 +55,11 @@ class InboxReading(StoreMethods):
     """Summarizes the table `inbox`, into which other programs insert rows to enqueue jobs with plain SQL."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
+        """Summarize the rows that SQL clients have inserted into the table `inbox` to enqueue jobs.
+
+        Reads at most `cap` rows, oldest first, and groups them by task and reason for waiting. The longest-waiting
+        group comes first.
+        """
         return [
             InboxGroup(task.decode(errors="replace") if isinstance(task, bytes) else task, *rest)
             for task, *rest in self._read_rows("inbox_groups", cap=cap)

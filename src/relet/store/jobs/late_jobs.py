@@ -40,10 +40,19 @@ class LateJobMethods(StoreMethods):
     def end_late_jobs(
         self, session_id: bytes, backlog: Backlog, tasks: Mapping[str, StartLimits], limit: int, *, overtake: bool
     ) -> EndedLateJobs:
+        """End those of the first `limit` jobs of a backlog that have expired or passed their deadline.
+
+        They end as if this worker had claimed them, but use nothing of any limit. `tasks` holds the worker's tasks, with
+        their expiries and deadlines. Jobs of other tasks and of paused queues are left alone.
+
+        With `overtake`, if the whole batch was late, the first jobs that are too young to be late move to the front.
+        Finding them reads the whole backlog.
+        """
         parts = self._write_batch("late jobs", partial(_end_late_jobs, session_id, backlog, tasks, overtake), limit)
         return EndedLateJobs([one for part in parts for one in part.settles], any(part.has_more for part in parts))
 
     def stuck_lanes(self, session_id: bytes) -> list[LanePosition]:
+        """Return the front of each lane whose first job no live worker may take, unless its queue is paused."""
         with self._db.read() as tx:
             lanes = [{"queue": queue, "rank": rank} for queue, rank in tx.all("lane_ranks")]
             if not lanes or (own := session_row(tx, session_id)) is None:
@@ -62,6 +71,7 @@ class LateJobMethods(StoreMethods):
     def end_stuck_jobs(
         self, session_id: bytes, start: LanePosition, tasks: Mapping[str, StartLimits], limit: int
     ) -> LaneSearch:
+        """Read up to `limit` jobs of a lane, and end the late ones that no live worker may take, as `end_late_jobs` does."""
         with self._db.read() as tx:
             now = now_in(tx)
             page = tx.all("late_ready_page", **start._asdict(), limit=limit)

@@ -38,6 +38,11 @@ class MaintenanceMethods(StoreMethods):
     """Store methods for the workers' background work: finding what is needed, readying due jobs, deleting old data."""
 
     def promote(self, limit: int) -> list[tuple[str, int]]:
+        """Move up to `limit` scheduled jobs that are due to `ready`, and return (queue, count) pairs.
+
+        If a circuit breaker has closed, up to `limit` of the jobs that it had postponed are also rescheduled to run
+        soon.
+        """
         whole = partial(self._promote_together, limit)
         return sorted(self.isolation.with_fallback("promote", whole, partial(self._promote_separately, limit)).items())
 
@@ -75,6 +80,12 @@ class MaintenanceMethods(StoreMethods):
     def pending_work(
         self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
     ) -> frozenset[PendingWork]:
+        """Return the kinds of background work that are due now or within `soon_us`, using one query.
+
+        - `depth_us`: how often the queue lengths must be recorded.
+        - `tasks`: the tasks whose jobs the caller can import from the table `inbox`, where other programs insert jobs
+          with plain SQL.
+        """
         with self._db.single_read() as tx:
             (row,) = tx.all(
                 "pending_work",
@@ -87,15 +98,18 @@ class MaintenanceMethods(StoreMethods):
         return frozenset(kind for kind, is_pending in zip(PendingWork, row, strict=True) if is_pending)
 
     def newer_peers(self, session_id: bytes, most: int) -> int:
+        """Count the live workers that started after this one and have the same tasks, queues and version, up to `most`."""
         with self._db.single_read() as tx:
             return tx.all("session_newer_peers", session_id=session_id, most=most)[0][0]
 
     def next_due(self) -> int | None:
+        """Return the time at which the next scheduled job is due, or None if there is none."""
         with self._db.single_read() as tx:
             due: int | None = tx.all("promote_next")[0][0]
             return due
 
     def recorded_retention(self) -> list[WorkerRetention]:
+        """Return the retention that workers have recorded, also if they have exited."""
         with self._db.single_read() as tx:
             rows = tx.all("retention_recorded")
         decode = msgspec.json.decode
@@ -105,13 +119,22 @@ class MaintenanceMethods(StoreMethods):
         ]
 
     def longest_retention(self) -> Retention:
+        """Return the longest periods that workers ask for. No process may delete anything younger."""
         return longest(in_force(self.recorded_retention(), self._read_rows("session_now")[0][0]))
 
     def forget_retention(self, session_ids: Sequence[bytes]) -> None:
+        """Remove the recorded retention of these workers, unless they are still registered."""
         with self._db.write() as tx:
             tx.many("retention_forget", [{"session_id": session_id} for session_id in session_ids])
 
     def prune(self, finished_older_us: int, dead_older_us: int, limit: int, after: bytes | None = None) -> Pruned:
+        """Delete up to `limit` finished jobs and resolved dead letters older than the given ages.
+
+        The same call deletes a batch of each other kind of expired data, such as unused limit keys and old metrics.
+
+        Pass the previous batch's `position` as `after` to continue it. The call then neither reads the jobs that were
+        kept again, nor creates or drops partitions.
+        """
         start = position = after or FIRST_ID
 
         def prune_jobs(tx: Tx, selection: Selection) -> int:

@@ -24,6 +24,15 @@ class MutingMethods(StoreMethods):
 
     @retry_transient
     def mute(self, cause: str, by: str, notes: str) -> int | None:
+        """Ignore a known error, by marking all dead letters with that error as resolved.
+
+        `cause` identifies the error (see `relet.rules.monitoring.cause`). This call checks the newest 10,000 unresolved dead
+        letters. Jobs that fail later are handled by `resolve_muted`.
+
+        Returns how many dead letters were resolved. Returns None for an unknown error: no dead letter has it, and it is
+        not muted yet. Raises Refused if the matching errors cannot be decrypted, because their real cause is then
+        unknown.
+        """
         with self._db.write() as tx:
             muted_keys = {row[0] for row in tx.all("muted_all")}
             failures = tx.all("dead_failures", task="", queue="", cap=MAX_DEAD_EXAMINED)
@@ -41,6 +50,11 @@ class MutingMethods(StoreMethods):
 
     @retry_transient
     def unmute(self, cause: str, *, reopen: bool = False) -> int | None:
+        """Reverse `mute`: stop automatically resolving the dead letters that fail with the error `cause`.
+
+        With `reopen`, also mark the automatically resolved dead letters as unresolved again. Returns how many were
+        reopened, or None if the error was not muted.
+        """
         with self._db.write() as tx:
             row = next((row for row in _read_muted(tx) if row.cause == cause), None)
             if row is None or not tx.run("muted_drop", cause=cause):
@@ -48,6 +62,10 @@ class MutingMethods(StoreMethods):
             return _reopen(tx, row) if reopen else 0
 
     def resolve_muted(self, since: int) -> int:
+        """Mark new dead letters as resolved if an operator has chosen to ignore their error. Return how many.
+
+        Only jobs that have failed since the time `since` are examined, and at most the newest 10,000.
+        """
         with self._db.read() as tx:
             muted = {row.cause: row for row in _read_muted(tx)}
             failures = tx.all("muted_failures", failed_after=since, cap=MAX_DEAD_EXAMINED) if muted else []
@@ -59,6 +77,9 @@ class MutedReading(StoreMethods):
     """The query that lists the kinds of failure whose dead letters are resolved automatically."""
 
     def muted(self) -> list[MutedRow]:
+        """Return the failure causes whose dead letters are resolved automatically ("muted"), most recently
+        muted first.
+        """
         with self._db.read() as tx:
             return _read_muted(tx)
 

@@ -26,7 +26,7 @@ REPORTS = "outbox-stalls"
 
 
 class OutboxMethods(StoreMethods):
-    """The SQL implementation of `OutboxPort`."""
+    """The store methods with which workers relay the outbox, and clean up receipts."""
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
@@ -34,6 +34,10 @@ class OutboxMethods(StoreMethods):
 
     @retry_transient
     def enqueue_relayed(self, entries: Mapping[str, OutboxEntry]) -> bool:
+        """Write these entries in order, in one transaction, except those whose token (the key) was relayed before.
+
+        Returns False, with nothing written, if another worker is relaying. Raises the errors of `enqueue`.
+        """
         answers: list[Enqueued] = []
         with self._db.write() as tx:
             ((is_locked,),) = tx.all("inbox_lock")
@@ -55,6 +59,7 @@ class OutboxMethods(StoreMethods):
 
     @retry_transient
     def reject_relayed(self, token: str, entry: OutboxEntry, error: str) -> bool:
+        """Store an entry's jobs as dead letters. Returns False if the token was relayed before."""
         jobs = [replace(job, options=replace(job.options, batch=None)) for job in entry.jobs]
         with self._db.write() as tx:
             if not _record_tokens(tx, [token]):
@@ -64,20 +69,24 @@ class OutboxMethods(StoreMethods):
 
     @retry_transient
     def closed_queues(self, names: Collection[str]) -> set[str]:
+        """Return those of these queues that refuse new jobs."""
         with self._db.read() as tx:
             return closed_among(tx, names)
 
     @retry_transient
     def rounds_of_open_jobs(self, job_ids: Sequence[bytes]) -> dict[bytes, int]:
+        """Return those of these jobs that exist and have not succeeded, each with its flow's round or else 0."""
         with self._db.read() as tx:
             return dict(tx.each("receipt_job", [{"job_id": job_id} for job_id in job_ids]))
 
     def report_outbox(self, reporter: str, stall: OutboxStall, keep_us: int) -> None:
+        """Replace this worker's report of stuck rows. It expires after `keep_us`."""
         value = msgspec.json.encode(stall).decode()
         self._write_one("adapter_value_put", key=REPORTS, field=reporter, value=value, keep_us=keep_us)
 
     @retry_transient
     def outbox_stalls(self) -> list[OutboxStall]:
+        """Return the workers' unexpired reports."""
         with self._db.read() as tx:
             return [
                 OutboxStall(0, now_in(tx) - MAX_WAIT_US)

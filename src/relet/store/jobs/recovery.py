@@ -38,6 +38,10 @@ class SessionMethods(StoreMethods):
     """Store methods that register a worker, renew its lease, and take back its jobs when it stops or dies."""
 
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
+        """Register a worker process and give it a lease. Returns the store's current time.
+
+        The registration is called the worker's session.
+        """
         if info.former:
             self._record_process_alive(info.former)
         self._record_outages_before_start()
@@ -72,43 +76,80 @@ class SessionMethods(StoreMethods):
             return now_in(tx)
 
     def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:
+        """Replace the tasks and the queues that a registered worker serves. It keeps the jobs that it has claimed."""
         with self._db.write() as tx:
             tx.run("session_set_tasks", session_id=session_id, tasks=json.dumps(tasks), queues=json.dumps(queues))
 
     def renew(self, session_id: bytes, lease_us: int, beat: SessionStats, known: KnownClaims = None) -> SessionStatus:  # noqa: ARG002  PostgreSQL's override uses it
+        """Extend a worker's lease, and return the jobs that it still owns and any requests from operators.
+
+        The lease is not extended if the worker's session has already ended.
+
+        `known` lists the jobs that the worker believes it owns, as (job id, claim count). The store may check only
+        these jobs if a full search would be too slow.
+        """
         with self._db.write() as tx:
             tx.run("session_renew", session_id=session_id, lease_us=lease_us, **asdict(beat))
             return read_session_status(tx, session_id)
 
     def set_session_offers(self, session_id: bytes, offers: Sequence[str]) -> None:
+        """Replace a worker's list of capabilities, such as "gpu=a100".
+
+        A job that requires a capability runs only on workers that list it. The list also says which encryption keys the
+        worker has.
+        """
         self._write_one("session_set_offers", session_id=session_id, offers=json.dumps(offers))
 
     def report_session_stats(self, session_id: bytes, beat: SessionStats) -> None:
+        """Update a worker's counts of running and finished jobs, without renewing its lease."""
         with self._db.write() as tx:
             tx.run("session_update_stats", session_id=session_id, **asdict(beat))
 
     def extend_lease(self, session_id: bytes, lease_us: int) -> bool:
+        """Extend the lease of a worker that cannot renew it itself right now.
+
+        Returns False if the lease has already expired or the worker is no longer registered.
+        """
         with self._db.write() as tx:
             return tx.run("session_extend_lease", session_id=session_id, lease_us=lease_us) > 0
 
     def poll_session(self, session_id: bytes, known: KnownClaims = None) -> SessionStatus:  # noqa: ARG002  for engines that need it
+        """Return the jobs that a worker still owns and any requests from operators, without extending its lease.
+
+        If the worker lists its running jobs in `known`, the store may check only those. That is cheaper on PostgreSQL,
+        where listing all of a worker's jobs also scans the deleted rows that vacuum has not removed yet.
+        """
         with self._db.read() as tx:
             return read_session_status(tx, session_id)
 
     @retry_transient
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:
+        """Return the details of jobs that this worker has already claimed.
+
+        A worker needs this if the reply to its claim request was lost. It gets the job ids from `SessionStatus.held`,
+        and then runs the jobs or gives them back. The result is the same as the lost reply, except that each job's
+        queue position (`seq`) and ready time (`ready_at`) are 0.
+        """
         with self._db.read() as tx:
             rows = [row for job_id in job_ids for row in tx.all("session_claim", job_id=job_id, session_id=session_id)]
             return mark_held(tx, list(map(_claim_from_row, rows)))
 
     def end_session(self, session_id: bytes, cause: str) -> Reclaimed | None:
+        """Deregister an exiting worker, and put its remaining jobs back at the front of their queues.
+
+        Returns None if the worker was already deregistered.
+        """
         with self._db.write() as tx:
             return _end_session(tx, session_id, cause, Ended.RELEASE, Selection(), only_lapsed=False)
 
     def reclaim(self, session_id: bytes, cause: str) -> Reclaimed | None:
+        """Deregister a worker that the caller knows to be dead, and take back its jobs, even if its lease is still
+        valid.
+        """
         return self._reclaim_jobs(session_id, cause, only_lapsed=False)
 
     def reclaim_expired(self, cause: str = "lease expired") -> list[Reclaimed]:
+        """Deregister every worker whose lease has expired, and take back its jobs. Uses one transaction per worker."""
         return [
             reclaimed
             for session_id in self._lapsed_sessions()
@@ -117,6 +158,7 @@ class SessionMethods(StoreMethods):
 
     @retry_transient
     def longest_lease_in_outage_grace(self) -> int:
+        """Return the longest lease of the overdue workers that hold jobs and have `SessionInfo.outlasts_lease`, or 0."""
         with self._db.single_read() as tx:
             return max((int(lease_us) for (lease_us,) in tx.all("reclaim_in_outage_grace")), default=0)
 

@@ -49,10 +49,17 @@ class ReorderMethods(StoreMethods):
     """
 
     def prioritize(self, job_id: bytes, priority: int) -> State | None:
+        """Change the priority of any job that is waiting to run (waiting, scheduled or ready), including a pending
+        retry.
+
+        A ready job goes behind the other jobs of its new priority. A running or finished job is left unchanged. Returns
+        the state that the job was in, or None if it does not exist.
+        """
         return self.prioritize_many({job_id: priority})[job_id]
 
     @retry_transient
     def prioritize_many(self, priorities: Mapping[bytes, int]) -> dict[bytes, State | None]:
+        """Change the priorities of many jobs in one transaction. Ready jobs are requeued oldest first."""
         with self._db.write() as tx:
             jobs, states = lock_pending_jobs(tx, priorities)
             rows = [{"job_id": job.job_id, "priority": priorities[job.job_id]} for job in jobs]
@@ -61,12 +68,22 @@ class ReorderMethods(StoreMethods):
             return states
 
     def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
+        """Reschedule a job for the time `run_at`. None or a past time lets the job run as soon as it can.
+
+        If the job's expiry time or deadline comes before `run_at`, that time limit is removed. Returns the job's
+        previous state, or None if the job does not exist.
+        """
         return self.snooze_many({job_id: run_at})[job_id]
 
     @retry_transient
     def snooze_many(
         self, due: Mapping[bytes, int | None], limits: Mapping[bytes, TimeLimits] | None = None
     ) -> dict[bytes, State | None]:
+        """Reschedule many jobs in one transaction, as `snooze` does for one job.
+
+        If a job is postponed past its expiry or deadline, that expiry or deadline is removed. To restore it when you
+        reverse the postponement, pass the old values as `limits`.
+        """
         with self._db.write() as tx:
             jobs, states = lock_pending_jobs(tx, due)
             now = now_in(tx)

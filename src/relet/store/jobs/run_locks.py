@@ -26,9 +26,10 @@ KEEP_RUNNING_US = DAY
 
 
 class RunLocksMethods(StoreMethods):
-    """The SQL implementation of `RunLocksPort`."""
+    """The store methods with which workers report what keeps their runs from writing."""
 
     def report_blocked_run(self, run: BlockedRun) -> None:
+        """Add or renew the report about a job. It expires by itself."""
         field = run.job_id.hex()
         keep_us = KEEP_RUNNING_US if run.blocker is Blocker.STORE else KEEP_POSTPONED_US
         with self._db.write() as tx:
@@ -40,10 +41,12 @@ class RunLocksMethods(StoreMethods):
 
     @retry_transient
     def blocked_runs(self) -> list[BlockedRun]:
+        """Return the unexpired reports, up to a limit."""
         with self._db.single_read() as tx:
             return _decoded(tx.all("blocked_runs", key=REPORTS, limit=MAX_REPORTS), BlockedRun)
 
     def report_database_wait(self, wait: DatabaseWait) -> None:
+        """Add or renew the report about a task. It expires by itself."""
         with self._db.write() as tx:
             now = now_in(tx)
             earlier = _decoded(tx.all("blocked_run", key=WAITS, field=wait.task), DatabaseWait)
@@ -53,6 +56,7 @@ class RunLocksMethods(StoreMethods):
 
     @retry_transient
     def database_waits(self) -> list[DatabaseWait]:
+        """Return the unexpired reports, up to a limit."""
         with self._db.single_read() as tx:
             return _decoded(tx.all("blocked_runs", key=WAITS, limit=MAX_REPORTS), DatabaseWait)
 

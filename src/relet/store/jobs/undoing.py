@@ -39,6 +39,10 @@ class UndoMethods(StoreMethods):
     """Store methods that undo retries, and back up and restore deleted jobs."""
 
     def undo_retries(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
+        """Move retried jobs back to the dead letters as they were, and return their ids.
+
+        Skips jobs that have started since.
+        """
         remaining = dict(letters)
         moves = list[Moved]()
         fired = list[bytes]()
@@ -64,6 +68,7 @@ class UndoMethods(StoreMethods):
         return [moved.job_id for moved in moves]
 
     def back_up(self, job_ids: Sequence[bytes]) -> dict[bytes, str]:
+        """Serialize each finished job to text, from which `restore` can re-create it. A flow's steps are not included."""
         with self._db.read() as tx:
             backups = _read_tables(tx, COLUMNS, job_ids)
             _add_parents(
@@ -72,6 +77,10 @@ class UndoMethods(StoreMethods):
         return {job_id: msgspec.json.encode(tables).decode() for job_id, tables in backups.items()}
 
     def restore(self, backups: Mapping[bytes, str]) -> list[bytes]:
+        """Re-create deleted jobs from the backups that `back_up()` returned, and return the ids of the restored jobs.
+
+        A job is skipped if its id already exists.
+        """
         own: dict[bytes, _Tables] = {job_id: msgspec.json.decode(backup) for job_id, backup in backups.items()}
         jobs = _parents_in(own.values(), "job") | own
         batches = _parents_in(own.values(), "batch")

@@ -61,9 +61,13 @@ Its row stays, because postponed jobs are woken through it. Workers with the ear
 
 
 class BreakerMethods(StoreMethods, ABC):
-    """The store methods that change circuit breakers, shared by all database engines."""
+    """The store methods that change circuit breakers. An operator's setting overrides one declared in code."""
 
     def declare_breakers(self, rules: Mapping[str, BreakerRule], by: str) -> int:
+        """Store the circuit breaker rules declared in code, and return the number created or changed.
+
+        This does not open or close any breaker.
+        """
         return sum(self._declare_breaker(name, rules[name], by) for name in sorted(rules))
 
     @retry_transient
@@ -85,6 +89,7 @@ class BreakerMethods(StoreMethods, ABC):
             return tx.run("breaker_rule", breaker=name, rule=text) > 0
 
     def remove_breakers(self, names: Collection[str]) -> None:
+        """Close these breakers and stop listing them, until they are declared again. Skip any that an operator holds open."""
         for name in sorted(names):
             if any(_can_remove(_breaker_row(row)) for row in self._read_rows("breaker_get", breaker=name)):
                 self._remove_breaker(name)
@@ -97,6 +102,10 @@ class BreakerMethods(StoreMethods, ABC):
 
     @retry_transient
     def report_outcomes(self, reports: Sequence[BreakerReport]) -> tuple[BreakerRow, ...]:
+        """Record the successes and failures of runs and calls that circuit breakers guard, with one report per breaker.
+
+        Returns the updated rows of the breakers that exist.
+        """
         rows: list[BreakerRow] = []
         with self._db.write() as tx:
             now = now_in(tx)
@@ -107,6 +116,11 @@ class BreakerMethods(StoreMethods, ABC):
         return tuple(rows)
 
     def claim_probe(self, session_id: bytes, request: ClaimRequest, breakers: Collection[str]) -> ProbeClaim:
+        """Claim one trial job, to test whether a half-open circuit breaker can close again.
+
+        If several of `breakers` apply to the job, each must be half-open and below its maximum number of trial jobs.
+        The job counts toward that maximum for as long as the worker owns it.
+        """
         with self._db.write() as tx:
             session = tx.all("session_lock_shared", session_id=session_id)
             now = int(session[0][1] if session else tx.all("session_now")[0][0])
@@ -134,6 +148,11 @@ class BreakerMethods(StoreMethods, ABC):
 
     @retry_transient
     def request_probe(self, breaker: str, token: bytes, for_us: int) -> tuple[bool, BreakerRow | None]:
+        """Ask a half-open circuit breaker for permission to make one trial call (a "probe").
+
+        The trial counts as in progress until its outcome is reported, but for at most `for_us`. Returns whether
+        permission was granted, and the breaker's row, which is None if there is no such breaker.
+        """
         with self._db.write() as tx:
             now = now_in(tx)
             row = _lock_breaker(tx, breaker)
@@ -145,10 +164,15 @@ class BreakerMethods(StoreMethods, ABC):
             return granted, row
 
     def return_probe(self, breaker: str, token: bytes) -> None:
+        """Tell a half-open circuit breaker that its trial call was inconclusive, so that it can allow another one."""
         self._write_one("probe_delete", breaker=breaker, token=token, epoch=0)
 
     @retry_transient
     def open_breaker(self, breaker: str, by: str, reason: str, probe_at: int | None = None) -> BreakerRow | None:
+        """Open a circuit breaker until `probe_at`, or until an operator closes it.
+
+        Returns its row, or None if it is unknown.
+        """
         with self._db.write() as tx:
             now = now_in(tx)
             row = _lock_breaker(tx, breaker)
@@ -158,6 +182,13 @@ class BreakerMethods(StoreMethods, ABC):
 
     @retry_transient
     def close_breaker(self, breaker: str, by: str, *, forget: bool = False) -> BreakerRow | None:
+        """Close a circuit breaker, so that its jobs can run again, and reset its counts.
+
+        With `forget`, also erase its history: how often it has opened, and its last failure.
+
+        Jobs that were postponed while it was open are rescheduled to run soon. If there are many, this call reschedules
+        only some. Workers reschedule the rest in the background (see `promote`).
+        """
         with self._db.write() as tx:
             now = now_in(tx)
             row = _lock_breaker(tx, breaker)
@@ -172,11 +203,13 @@ class BreakerReading(StoreMethods):
     """The store methods that read circuit breakers, for operators and workers."""
 
     def breakers(self) -> list[BreakerRow]:
+        """Return all circuit breakers, sorted by name."""
         with self._db.read() as tx:
             rows = map(_breaker_row, tx.all("breaker_all"))
             return [_with_probes(tx, row) for row in rows if not _is_removed(row)]
 
     def breaker(self, breaker: str) -> BreakerRow | None:
+        """Return the circuit breaker with this name, or None."""
         with self._db.read() as tx:
             row = read_breaker(tx, breaker)
         return None if row is None or _is_removed(row) else row

@@ -199,9 +199,10 @@ def _take_selected_alerts(tx: Tx, selection: Selection) -> list[BudgetAlert]:
 
 
 class BudgetMethods(KeyedLimitMethods):
-    """The store methods that change budgets, shared by all database engines."""
+    """The store methods that change budgets. An operator's setting overrides one declared in code."""
 
     def declare_budgets(self, rules: Mapping[str, BudgetRule], by: str) -> int:
+        """Store the budgets declared in code, except where an operator has set one. Returns the number changed."""
         return sum(self._declare_budget(name, rules[name], by) for name in sorted(rules))
 
     def _declare_budget(self, name: str, rule: BudgetRule, by: str) -> bool:
@@ -216,6 +217,10 @@ class BudgetMethods(KeyedLimitMethods):
         return True
 
     def set_budget(self, budget: str, rule: BudgetRule, by: str) -> None:
+        """Create or change a budget, and unblock the jobs that it has blocked.
+
+        If the budget is still used up, the next spending blocks them again.
+        """
         self._resume_limits(self._put_budget(budget, rule, PERSON, by))
 
     @retry_transient
@@ -234,6 +239,10 @@ class BudgetMethods(KeyedLimitMethods):
             return opened
 
     def forget_budget(self, budget: str) -> bool:
+        """Delete a spending budget, and unblock the jobs that it held back. Returns False if it did not exist.
+
+        The application's code can declare the budget again later.
+        """
         found, opened = self._forget_budget(budget)
         self._resume_limits(opened)
         return found
@@ -250,6 +259,10 @@ class BudgetMethods(KeyedLimitMethods):
             return True, opened
 
     def lift_budget(self, budget: str, key: str, by: str) -> bool:  # noqa: ARG002  usage rows store no author
+        """Exempt one key of a budget (for example one tenant) for the current time window, and unblock its jobs.
+
+        Returns False if the budget had not blocked anything.
+        """
         opened = self._lift_budget(budget, key)
         self._resume_limits(opened or ())
         return opened is not None
@@ -270,6 +283,10 @@ class BudgetMethods(KeyedLimitMethods):
 
     @retry_transient
     def take_budget_alerts(self) -> list[BudgetAlert]:
+        """Return the pending alerts for budgets that are used up or nearly so.
+
+        Each alert is returned once, to one caller.
+        """
         if not self._read_rows("budget_rules"):
             return []
         return self.isolation.with_fallback("budgets", self._take_all_alerts, self._take_alerts_by_budget)
@@ -379,10 +396,12 @@ class BudgetReading(StoreMethods):
     """The store methods that read budgets and their usage."""
 
     def budgets_pausing(self, limit: str, key: str) -> list[str]:
+        """Return the names of the exhausted budgets that decide until when this key of a limit is paused."""
         with self._db.read() as tx:
             return budgets_pausing(tx, gate_rows(tx, [(limit, key)])[0])
 
     def budget_lifted_by_resume(self, name: str, key: str | None = None) -> str | None:
+        """Return the used-up budget that a resume would override: of the queue `name`, or of `key` of the limit `name`."""
         with self._db.read() as tx:
             if read_timed_pause(tx, queue_target(name) if key is None else key_target(name, key)):
                 return None
@@ -393,17 +412,26 @@ class BudgetReading(StoreMethods):
             return budget_stopping_queue(tx, name) if is_lifted else None
 
     def budgets(self) -> list[BudgetRow]:
+        """Return all budgets, sorted by name."""
         return [_budget_row(row) for row in self._read_rows("budget_all", budget=ANY_TEXT)]
 
     def budget(self, name: str) -> BudgetRow | None:
+        """Return the budget with this name, or None."""
         rows = self._read_rows("budget_all", budget=name) if name else []
         return _budget_row(rows[0]) if rows else None
 
     def budget_use(self, budget: str, key: str) -> BudgetUsage | None:
+        """Return how much of a budget one key (for example one tenant) has used, in the latest time window with
+        spending.
+        """
         rows = self._read_rows("budget_usage_get", budget=budget, key=key)
         return _usage_from_row(rows[0]) if rows else None
 
     def budget_uses(self, budget: str, after: str | None = None, limit: int = 50) -> list[BudgetUsageRow]:
+        """Return a page of a budget's usage per key (for example per tenant), starting after the key `after`.
+
+        Each row covers the latest time window in which that key had spending.
+        """
         statement = "budget_first" if after is None else "budget_uses"
         rows = self._read_rows(statement, budget=budget, key_behind=after, limit=page_size(limit))
         return [BudgetUsageRow(key, _usage_from_row(tuple(use))) for key, *use in rows]

@@ -34,9 +34,18 @@ COUNT_CAP = 10_000
 
 
 class KeyedLimitMethods(QueueLimitMethods):
-    """The store methods that change per-key concurrency and rate limits, on all database engines."""
+    """The store methods that change per-key concurrency and rate limits. An operator's setting overrides one declared
+    in code.
+    """
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
+        """Set a concurrency or rate limit that is counted per key, such as a customer id. Return the saved rule.
+
+        `keep` names the fields of the rule to leave unchanged. If the new rule has room for waiting jobs, this call
+        makes them ready. Jobs that are already ready or running are not affected.
+
+        Raises UsageError if `name` has the form `queue:NAME`, which is reserved for the limits of queues.
+        """
         if queue_of(name) is not None:
             raise UsageError(
                 f"The name {name!r} is reserved for a queue's own limit. Nothing was changed. To change the limit of "
@@ -52,12 +61,21 @@ class KeyedLimitMethods(QueueLimitMethods):
             return change_rule(tx, name, rule, by, keep)
 
     def declare_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
+        """Store the named concurrency and rate limits that are declared in code, and return the number changed.
+
+        A limit that an operator has set is kept. Until a limit has been declared or set, the jobs that use it cannot
+        run.
+        """
         changed = sum(self._declare_limit(name, rules[name], by) for name in sorted(rules))
         if changed:
             self._admit_waiting_jobs()
         return changed
 
     def forget_limit(self, name: str, by: str) -> bool:
+        """Remove a named concurrency or rate limit. Returns False if there was none.
+
+        The limit comes back if the app's code declares it again.
+        """
         existed = self._forget_limit(name, by)
         self._admit_waiting_jobs()
         return existed
@@ -68,6 +86,11 @@ class KeyedLimitMethods(QueueLimitMethods):
             return reset_rule(tx, name, by)
 
     def verify_slots(self, after: bytes, limit: int) -> VerifyResult:
+        """Repair concurrency limits by freeing leaked slots, so that waiting jobs can run.
+
+        A slot has leaked if its job is neither ready nor running. One call checks up to `limit` jobs that hold slots,
+        starting after the job id `after`.
+        """
         with self._db.read() as tx:
             page = tx.all("repair_slots_page", past=after, limit=limit)
             if not page:
@@ -87,7 +110,7 @@ class KeyedLimitMethods(QueueLimitMethods):
 
     @abstractmethod
     def promote(self, limit: int) -> list[tuple[str, int]]:
-        """Move up to `limit` due jobs to `ready`. See `relet.store.port.store.Store.promote`."""
+        """Move up to `limit` due jobs to `ready`. See `MaintenanceMethods.promote`."""
 
 
 def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, selection: Selection) -> list[bytes]:
@@ -111,13 +134,19 @@ class KeyedLimitReading(StoreMethods):
     """
 
     def limits(self, cap: int = COUNT_CAP) -> list[LimitRow]:
+        """Return all per-key concurrency and rate limits. Their jobs are counted only up to `cap`."""
         return [_limit_row(row) for row in self._read_rows("insight_limits", rule=ANY_TEXT, cap=cap)]
 
     def limit(self, name: str, cap: int = COUNT_CAP) -> LimitRow | None:
+        """Return the per-key concurrency or rate limit with this name, or None."""
         rows = self._read_rows("insight_limits", rule=name, cap=cap) if name else []
         return _limit_row(rows[0]) if rows else None
 
     def limit_keys(self, name: str, after: str | None = None, limit: int = 50) -> list[GateRow]:
+        """Return one page of the usage of a concurrency or rate limit, with a row for each key (such as a customer id).
+
+        To get the next page, pass the last row's key as `after`.
+        """
         with self._db.read() as tx:
             keys = [(name, key) for (key,) in tx.all("insight_keys", rule=name, after=after, limit=page_size(limit))]
             return gate_rows(tx, keys)

@@ -30,6 +30,11 @@ class PauseMethods(BudgetMethods):
 
     @retry_transient
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
+        """Stop workers claiming a queue's jobs until it is resumed, or until `resume_at`. Running jobs continue.
+
+        If an exhausted budget pauses the queue until after `resume_at`, the queue shows the budget's pause. This pause
+        then applies again if the budget is lifted.
+        """
         by = storable(by)
         reason = storable(reason)
         with self._db.write() as tx:
@@ -40,6 +45,10 @@ class PauseMethods(BudgetMethods):
 
     @retry_transient
     def resume_queue(self, queue: str) -> bool:
+        """Resume a paused queue and reopen a closed one. Returns False if it was neither paused nor closed.
+
+        An exhausted budget still pauses or closes the queue afterwards, unless only budgets had stopped the queue.
+        """
         with self._db.write() as tx:
             lock_budgets_shared(tx)
             rows = tx.all("queue_lock_stops", queue=queue)
@@ -56,6 +65,10 @@ class PauseMethods(BudgetMethods):
 
     @retry_transient
     def reopen_queue(self, queue: str, by: str) -> bool:
+        """Reopen a closed queue, but only if the user `by` was the last to close it. Returns False otherwise.
+
+        An exhausted budget that rejects new jobs keeps the queue closed.
+        """
         with self._db.write() as tx:
             lock_budgets_shared(tx)
             if not tx.run("queue_reopen", queue=queue, by=storable(by)):
@@ -65,6 +78,12 @@ class PauseMethods(BudgetMethods):
 
     @retry_transient
     def pause_limit(self, name: str, key: str | None, until: int | None, by: str, reason: str = "") -> bool:
+        """Pause the jobs that use a per-key limit, for one key (such as a customer) or for all if `key` is None.
+
+        The pause lasts until the time `until`, or until `resume_limit` if that is None. Jobs that are already ready or
+        running continue. If an exhausted budget pauses the key until after `until`, the key shows the budget's pause.
+        Returns False if there is no such limit.
+        """
         end = FOREVER if until is None else until
         by = storable(by)
         reason = storable(reason)
@@ -82,6 +101,11 @@ class PauseMethods(BudgetMethods):
             return True
 
     def resume_limit(self, name: str, key: str | None, by: str) -> bool:
+        """Undo `pause_limit`, so that the jobs which use this concurrency or rate limit can start again.
+
+        `key` is one key of the limit, such as a customer, or None for the whole limit. Returns False if there was no
+        such pause. An exhausted budget still pauses the key afterwards, unless only budgets had paused it.
+        """
         was_paused = self._resume_limit(name, key, by)
         self._admit_waiting_jobs()
         return was_paused

@@ -36,15 +36,24 @@ The store keeps a placeholder row for such a limit.
 
 
 class QueueLimitMethods(StoreMethods):
-    """The store methods that change queue limits, shared by all database engines."""
+    """The store methods that change queue limits. An operator's setting overrides one declared in code."""
 
     @retry_transient
     def limit_queue(self, queue: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
+        """Set a queue's limit for all workers, effective from the next claim, and return the resulting rule.
+
+        The fields named in `keep` retain their stored values. A rule that limits nothing removes the limit. From now
+        on, the limit declared in code is ignored.
+        """
         with self._db.write() as tx:
             return change_rule(tx, rule_name(queue), rule, by, keep)
 
     @retry_transient
     def forget_queue_limit(self, queue: str) -> bool:
+        """Delete a queue's concurrency and rate limits. Returns False if the queue had none.
+
+        The application's code can declare the limits again later.
+        """
         with self._db.write() as tx:
             name = rule_name(queue)
             tx.all("limit_lock", rule=name)
@@ -53,9 +62,11 @@ class QueueLimitMethods(StoreMethods):
             return tx.run("limit_delete", rule=name) > 0
 
     def declare_queue_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
+        """Store the queue limits declared in code, except where an operator has set one. Returns the number changed."""
         return sum(self._declare_limit(rule_name(queue), rules[queue], by) for queue in sorted(rules))
 
     def declare_queue_options(self, queues: Mapping[str, QueueDeclaration]) -> None:
+        """Store the options that code declares for these queues. An operator's `max_wait` still takes precedence."""
         rows = self._read_rows("queue_options_declared") if queues else ()
         stored = {queue: values for queue, *values in rows}
         defaults = list(_option_columns(QueueDeclaration()).values())
@@ -65,9 +76,11 @@ class QueueLimitMethods(StoreMethods):
                 self._write_one("queue_options_declare", queue=queue, **columns)
 
     def set_max_wait(self, queue: str, max_wait_us: int | None) -> None:
+        """Set how long a queue's jobs may wait, or remove that with None. The value in code is ignored from now on."""
         self._write_one("max_wait_put", queue=queue, max_wait_us=max_wait_us or 0)
 
     def forget_max_wait(self, queue: str) -> None:
+        """Undo `set_max_wait`, so that the value in code applies again."""
         self._write_one("max_wait_forget", queue=queue)
 
     @retry_transient

@@ -23,18 +23,30 @@ class QueueReading(StoreMethods):
     """
 
     def queues(self, cap: int = 100_000) -> list[QueueRow]:
+        """Return every queue that has jobs or is paused, closed or limited, by name.
+
+        `dead` counts unresolved dead letters, and `held` describes the jobs that are due but held back.
+        """
         with self._db.read() as tx:
             return with_held_jobs(tx, all_queues(tx, cap), cap)
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
+        """Return one queue with its job counts. Counting stops at `cap`. A queue that was never used is returned as
+        empty.
+        """
         with self._db.read() as tx:
             return next(iter(with_held_jobs(tx, all_queues(tx, cap, name), cap, name)), QueueRow(name))
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
+        """Return up to 500 tenants of a queue, sorted by their number of ready jobs, highest first."""
         rows = self._read_rows("share_rows", queue=queue, cap=cap, limit=MAX_PAGE_SIZE)
         return [ShareRow(tenant, int(weight), int(ready), oldest) for tenant, weight, ready, oldest in rows]
 
     def counts(self, cap: int = 100_000) -> dict[State, int]:
+        """Count the jobs in each state, up to a maximum of `cap` per state.
+
+        Succeeded and cancelled jobs share one maximum: only the newest `cap` finished jobs are counted.
+        """
         with self._db.read() as tx:
             return count_states(tx, cap)
 

@@ -169,17 +169,29 @@ def newly_shared(children: Iterable[bytes]) -> SqlScript[set[bytes]]:
 
 
 class ShareMethods(StoreMethods):
-    """The store methods that set tenant weights, shared by all database engines."""
+    """The store methods that set tenant weights. An operator's setting overrides one declared in code."""
 
     @retry_transient
     def set_weight(self, queue: str, tenant: str, weight: int, by: str) -> None:
+        """Set a tenant's share of a queue. With weight 3, it starts three jobs for each job of a tenant with weight 1.
+
+        Jobs that already have a position in the queue keep it.
+        """
         with self._db.write() as tx:
             _write_weight(tx, queue, tenant, weight, PERSON, by)
 
     def forget_weight(self, queue: str, tenant: str) -> bool:
+        """Reset a tenant's share of a queue to the default weight of 1, until code declares another.
+
+        Returns False if no weight was set.
+        """
         return self._write_one("weight_delete", queue=queue, tenant=tenant) > 0
 
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
+        """Store the weights that code declares for dividing queues among tenants, and return the number changed.
+
+        The other weights that code has declared for these queues are deleted. A weight that an operator has set is kept.
+        """
         return sum(self._declare_weights(queue, weights[queue], by) for queue in sorted(weights))
 
     @retry_transient

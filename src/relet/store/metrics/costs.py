@@ -89,6 +89,7 @@ class CostReading(StoreMethods):
     """The store methods that read cost totals."""
 
     def spent(self, wanted: CostFilter) -> list[CostRow]:
+        """Return cost totals, filtered and grouped as the filter specifies."""
         return [_cost_row(row) for row in self._read_rows("insight_spent", **_conditions(wanted))]
 
 

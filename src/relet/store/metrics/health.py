@@ -52,13 +52,23 @@ class HealthMethods(StoreMethods):
     """The store methods that evaluate health, shared by all database engines."""
 
     def evaluate_health(self, rules: Rules) -> list[HealthChange]:
+        """Evaluate the health of each queue and of the whole system from recent statistics, and return the changes."""
         return [change for some in self._write_batch("health", partial(_evaluate_queues, rules)) for change in some]
 
     def confirm_health(self, rules: Rules) -> bool:
+        """Try a quick health check that takes one SQL statement. Return False if a full check is needed.
+
+        If the system is healthy and idle, this marks the stored queue sizes and health status as up to date. A full
+        check (`record_depths` and `evaluate_health`) is still needed at least once a minute.
+        """
         with self._db.write() as tx:
             return confirm_last_check(tx, rules)
 
     def evaluate_worker_health(self, worker: str, tally: HealthTally, rules: Rules) -> HealthChange | None:
+        """Decide whether a worker is healthy, and return the change in its health, or None if there is no change.
+
+        `tally` counts the worker's recent successes and failures. `rules` sets the thresholds and the time window.
+        """
         subject = f"{WORKER}{worker}"
         with self._db.single_read() as tx:
             before = _read_health(tx, subject)
@@ -107,6 +117,7 @@ class HealthReading(StoreMethods):
     """The store methods that read health reports and health history."""
 
     def health_report(self, rules: Rules, cap: int = 100_000) -> HealthReport:
+        """Return the health of the system, queues and workers, with the underlying counts. Job counts stop at `cap`."""
         with self._db.read() as tx:
             now, looked_at, _ = begin_check(tx)
             sessions = session_rows(tx, 0)

@@ -337,6 +337,11 @@ class OutageMethods(StoreMethods):
     """
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
+        """Record when this worker was alive but unable to run jobs, so that reports can explain why a queue stalled.
+
+        Such a period counts as a queue's downtime if this was the queue's only worker, or if all workers were down at
+        once.
+        """
         with self._db.write() as tx:
             check = begin_check(tx, lock=True)
             inputs = OutageInputs(tx, check)
@@ -407,6 +412,10 @@ class OutageReading(StoreMethods):
     """The store method that reads, for each monitored queue, the periods in which no worker could serve it."""
 
     def watched_queues(self, since_at: int) -> tuple[int, list[WatchedQueue]]:
+        """Return the store's current time and, for each queue, the periods in which no worker was able to run its jobs.
+
+        Outages that were over before `since_at` are omitted. The rest are sorted oldest first.
+        """
         with self._db.read() as tx:
             check = begin_check(tx)
             inputs = OutageInputs(tx, check, is_reader=True)

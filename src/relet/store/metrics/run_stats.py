@@ -93,9 +93,13 @@ def count_runs(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer
 
 
 class RunStatsMethods(StoreMethods):
-    """The store methods that write run statistics and queue depths, shared by all database engines."""
+    """Store methods through which workers write metrics.
+
+    Unlike jobs, the last second of metrics may be lost in a crash.
+    """
 
     def add_run_stats(self, news: PendingStats) -> None:
+        """Add a process's latest job statistics and event counts to the stored totals. This is not idempotent."""
         # Save this worker's statistics, together with the run counts that all workers have left in the table `ran`.
         # If a bad row in that table makes the write fail, save only this worker's. `count_ends` reports the bad row.
         with_turns = partial(self._add_figures, news, MAX_PENDING_COUNTS)
@@ -111,6 +115,11 @@ class RunStatsMethods(StoreMethods):
             tx.many("event_add", [{"event": event, "n": n} for event, n in sorted(news.events.items())])
 
     def count_ends(self, limit: int) -> int:
+        """Add the jobs that ended outside a worker, for example by cancellation, to the statistics.
+
+        Each job is counted exactly once. Handles at most `limit` jobs, and returns their number.
+        """
+
         def by_task() -> int:
             return max(self._write_batch("job counts", partial(_count_ends_of_selected, limit)), default=0)
 
@@ -125,15 +134,29 @@ class RunStatsMethods(StoreMethods):
             return max(len(ended), len(ran))
 
     def claim_node_check(self, every_us: int) -> bool:
+        """Return whether the caller should check the health of the database servers now.
+
+        Only one caller within `every_us` gets True, so that workers do not repeat each other's checks.
+        """
         with self._db.write() as tx:
             return tx.run("done_claim", what="node check", every_us=every_us) > 0
 
     def record_node_health(self, *, is_degraded: bool) -> None:
+        """Track when the database servers were last healthy, to show how long a problem has lasted.
+
+        The current time is saved if the servers are healthy, or if this is the first check. It is read back as
+        `ProblemFacts.nodes_healthy_at`.
+        """
         with self._db.write() as tx:
             if not (is_degraded and tx.all("done_at", what="nodes healthy")):
                 tx.run("done_claim", what="nodes healthy", every_us=0)
 
     def record_depths(self, every_us: int, cap: int = 100_000) -> bool:
+        """Record how many jobs each queue has. Counting stops at `cap` jobs.
+
+        Returns False and does nothing if the last count is less than `every_us` old. A large backlog is slow to count,
+        so it is counted only once a minute. Large means at least `cap / 10` scheduled or waiting jobs.
+        """
         with self._db.write() as tx:
             if not tx.run("done_claim", what="depth", every_us=every_us):
                 return False
@@ -210,6 +233,11 @@ class RunStatsReading(StoreMethods):
     """The store methods that read run statistics and queue depths."""
 
     def run_stats_series(self, since_at: int, span_us: int, queue: str = "", task: str = "") -> list[RunStatsPoint]:
+        """Return run statistics since `since_at` in buckets of `span_us`, oldest first. Empty buckets are omitted.
+
+        Data by minute is kept for some hours. Data by hour, used if `span_us` is a whole number of hours, is kept for a
+        month.
+        """
         step_us = HOUR if span_us % HOUR == 0 else MINUTE
         since_at = since_at // span_us * span_us
         wanted = {"since_at": since_at, "queue": queue, "task": task}
@@ -217,13 +245,16 @@ class RunStatsReading(StoreMethods):
         return [RunStatsPoint(at, RunCounters(tuple(counts))) for at, _, _, *counts in rows]
 
     def run_stats_totals(self, since_at: int | None = None, queue: str = "") -> list[RunStatsTotal]:
+        """Return total run statistics by queue and task since `since_at`, or for all time if it is None."""
         with self._db.read() as tx:
             return read_totals(tx, since_at, queue)
 
     def event_counts(self) -> dict[str, int]:
+        """Return the all-time number of events by event name."""
         return {event: int(n) for event, n in self._read_rows("event_counts")}
 
     def depths(self, since_at: int, queue: str = "") -> list[DepthRow]:
+        """Return the job counts of queues by minute, oldest first. They are kept for a day."""
         return [
             DepthRow(*row) for row in self._read_rows("depth_points", since_at=since_at // MINUTE * MINUTE, queue=queue)
         ]

@@ -1,1 +1,1 @@
-"""The interface of a store: its protocols, and the types that their methods take and return. See `store/DESIGN.md`."""
+"""The rules for a store's methods, and the types that they take and return. See `store/DESIGN.md`."""

@@ -1,4 +1,4 @@
-"""The store's protocols and rows for the inbox. The rules for all store methods are in `store.py`.
+"""The store's types for the inbox.
 
 The inbox is a table into which any SQL client inserts a task's name and arguments. One transaction deletes a row and
 writes its job, so each row is enqueued exactly once.
@@ -87,28 +87,5 @@ class InboxJobBuilder(Protocol):
         """Build a dead letter for a job request that could not be turned into a job or enqueued.
 
         `row` is the request, which was inserted by SQL into the table `inbox`. The dead letter replaces it.
-        """
-        ...
-
-
-class InboxPort(Protocol):
-    """The store methods for the table `inbox`, through which SQL clients enqueue jobs."""
-
-    def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
-        """Turn up to `limit` of the oldest rows of the table `inbox` into jobs. Invalid rows become dead letters.
-
-        A row whose queue is closed stays in the table, and is skipped until the queue reopens.
-        """
-        ...
-
-
-class InboxInsights(Protocol):
-    """The read-only queries for the table `inbox`, through which SQL clients enqueue jobs."""
-
-    def inbox(self, cap: int) -> list[InboxGroup]:
-        """Summarize the rows that SQL clients have inserted into the table `inbox` to enqueue jobs.
-
-        Reads at most `cap` rows, oldest first, and groups them by task and reason for waiting. The longest-waiting
-        group comes first.
         """
         ...

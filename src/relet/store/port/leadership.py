@@ -1,14 +1,10 @@
-"""Store methods for active/standby groups, in which one worker claims jobs and the others wait to take over.
+"""The status of an active/standby group, in which one worker claims jobs and the others wait to take over.
 
 The active role is called the group's "seat". The seat needs no lease of its own: a worker keeps it until the worker
 steps down, exits or is declared dead.
-
-The rules for all store methods are in `store.py`.
 """
 
 from __future__ import annotations
-
-from typing import Protocol
 
 import msgspec
 
@@ -39,33 +35,3 @@ class Seat(msgspec.Struct, frozen=True):
 
     It is set only while no worker is active.
     """
-
-
-class LeadershipPort(Protocol):
-    """Store methods that decide which of several standby workers is the active one."""
-
-    def seat(self, name: str) -> Seat:
-        """Return which worker is active in the named active/standby group, and which one is chosen to follow it."""
-        ...
-
-    def take_seat(self, name: str, session_id: bytes) -> bool:
-        """Make this worker the active one in its active/standby group, so that it may claim jobs from now on.
-
-        Returns False if another worker is active, or has been chosen to become active next. A worker on standby cannot
-        claim jobs, but can still save the outcomes of jobs that it is running.
-        """
-        ...
-
-    def leave_seat(self, name: str, session_id: bytes) -> None:
-        """Make this worker give up the active role in its active/standby group.
-
-        It finishes its running jobs, but claims no more. Even a claim request that it has already sent gets no jobs.
-        """
-        ...
-
-    def promise_seat(self, name: str, session_id: bytes) -> bool:
-        """Request that the active worker of the failover group `name` hands over to this standby worker.
-
-        Returns False if this worker is not alive, is shutting down, or is already active.
-        """
-        ...

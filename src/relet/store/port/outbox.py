@@ -1,10 +1,8 @@
-"""The store's protocol for the outbox in the application's database. See `relet.maintain.outbox`."""
+"""The store's types for the outbox in the application's database. See `relet.maintain.outbox`."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum, auto
-from typing import Protocol
 
 import msgspec
 
@@ -45,34 +43,3 @@ class OutboxStall(msgspec.Struct, frozen=True):
     obstacle: Obstacle = Obstacle.UNKNOWN
     detail: str = ""
     """The closed queue, the missing key or the error."""
-
-
-class OutboxPort(Protocol):
-    """The store methods with which workers relay the outbox, and clean up receipts."""
-
-    def enqueue_relayed(self, entries: Mapping[str, OutboxEntry]) -> bool:
-        """Write these entries in order, in one transaction, except those whose token (the key) was relayed before.
-
-        Returns False, with nothing written, if another worker is relaying. Raises the errors of `enqueue`.
-        """
-        ...
-
-    def reject_relayed(self, token: str, entry: OutboxEntry, error: str) -> bool:
-        """Store an entry's jobs as dead letters. Returns False if the token was relayed before."""
-        ...
-
-    def closed_queues(self, names: Collection[str]) -> set[str]:
-        """Return those of these queues that refuse new jobs."""
-        ...
-
-    def rounds_of_open_jobs(self, job_ids: Sequence[bytes]) -> dict[bytes, int]:
-        """Return those of these jobs that exist and have not succeeded, each with its flow's round or else 0."""
-        ...
-
-    def report_outbox(self, reporter: str, stall: OutboxStall, keep_us: int) -> None:
-        """Replace this worker's report of stuck rows. It expires after `keep_us`."""
-        ...
-
-    def outbox_stalls(self) -> list[OutboxStall]:
-        """Return the workers' unexpired reports."""
-        ...

@@ -1,12 +1,10 @@
-"""The queries that exist only for the list of problems, which `relet.operations.problems` builds."""
+"""The rows that exist only for the list of problems, which `relet.operations.problems` builds."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
 from enum import StrEnum, auto
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-from relet.rules.monitoring.losses import Outcomes
 from relet.store.port.metrics import HealthRow
 from relet.store.port.rows import ScheduleRow
 
@@ -177,74 +175,3 @@ class ProblemFacts(NamedTuple):
     """The runs that make a schedule miss its due times and last raised `Snooze`, with the times of their snoozes."""
     losing_tasks: dict[str, int]
     """The tasks of which jobs have failed or expired in this hour or the last, each with its number of expired jobs."""
-
-
-class ProblemInsights(Protocol):
-    """The read-only queries for the list of problems."""
-
-    def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
-        """Read the data that Relet needs to list problems for operators, such as stuck jobs and failing queues.
-
-        - `cap`: the maximum number of stuck jobs of each kind to examine.
-        - `schedules`: the maximum number of schedules to return. Failing schedules come first, then those due soonest.
-        """
-        ...
-
-    def running_jobs(self, limit: int) -> list[RunningJob]:
-        """Return the jobs that live workers are running, the earliest claimed first."""
-        ...
-
-    def keys_blocked_by(self, job_ids: Sequence[bytes]) -> list[BlockedKey]:
-        """Return the order keys and limit keys that have waiting jobs, and that these jobs alone fully occupy."""
-        ...
-
-    def task_outcomes(self, task: str, queues: Sequence[str]) -> list[Outcomes]:
-        """Return how a task's jobs have ended, oldest first: by minute for this hour and the last, and by hour for a day.
-
-        Periods in which no job has succeeded, failed or expired are left out.
-        """
-        ...
-
-    def queue_resumed_at(self, queue: str) -> int:
-        """Return when a queue's last long pause ended, or 0 if that is unknown.
-
-        A pause is long if it has lasted half of the queue's `max_wait`, or half an hour if the queue has none.
-        """
-        ...
-
-    def limit_resumes_at(self, limit: str, long_us: int) -> int:
-        """Return when an operator's pause of a limit without keys ends or has ended, or 0 if there is none.
-
-        A current pause counts if it has a reason or an end, and a past one if it has lasted at least `long_us`.
-        """
-        ...
-
-    def last_exits(self) -> list[WorkerExit]:
-        """Return how the most recent workers have ended, the latest first. Those that only send webhooks are left out."""
-        ...
-
-    def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
-        """Return the tasks of the jobs that have been ready since `until_at` or longer.
-
-        Only the first and the last of these jobs of each priority are examined.
-        """
-        ...
-
-    def estimate_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> float:
-        """Estimate how many ready jobs of these ranks have become ready since a time, up to about `cap` for each rank.
-
-        The result is exact if `cap` is at most 1,000, and otherwise comes from a sample of that size.
-        """
-        ...
-
-    def throughput(self, queue: str, since_at: int, step_us: int) -> Throughput:
-        """Sum up a queue's runs since a time, which must be a multiple of `step_us`. That is a minute or an hour."""
-        ...
-
-    def unreleased_jobs(self, cap: int) -> dict[str, int]:
-        """Return, by queue, since when jobs have been due without a worker having made them ready."""
-        ...
-
-    def failing_queues(self) -> set[str]:
-        """Return the names of the queues with too many failed runs."""
-        ...

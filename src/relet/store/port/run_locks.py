@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import StrEnum, auto
 from math import ceil
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 
@@ -94,23 +94,3 @@ class DatabaseWait(msgspec.Struct, frozen=True):
     since_at: int = 0
     seen_at: int = 0
     """The times of the task's first and last report. The store fills them in."""
-
-
-class RunLocksPort(Protocol):
-    """The store methods with which workers report what keeps their runs from writing."""
-
-    def report_blocked_run(self, run: BlockedRun) -> None:
-        """Add or renew the report about a job. It expires by itself."""
-        ...
-
-    def blocked_runs(self) -> list[BlockedRun]:
-        """Return the unexpired reports, up to a limit."""
-        ...
-
-    def report_database_wait(self, wait: DatabaseWait) -> None:
-        """Add or renew the report about a task. It expires by itself."""
-        ...
-
-    def database_waits(self) -> list[DatabaseWait]:
-        """Return the unexpired reports, up to a limit."""
-        ...

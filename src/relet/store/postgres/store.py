@@ -33,11 +33,10 @@ from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
-from relet.store.port.insights import Insights
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.notifier import Notifier
 from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
-from relet.store.port.store import EffectsTransaction, KnownClaims, StoreTransaction
+from relet.store.port.store import EffectsTransaction, Insights, KnownClaims, StoreTransaction
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,

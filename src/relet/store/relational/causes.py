@@ -26,6 +26,11 @@ class CauseMethods(StoreMethods):
 
     @retry_transient
     def track_causes(self, since: int = 0) -> None:
+        """Group dead letters by similar errors, and update the history of each group.
+
+        Webhooks are notified once when an error first appears, and once each time it comes back. This reads at most the
+        latest 10,000 unresolved dead letters, and skips any that failed before `since`.
+        """
         with self._db.read() as tx:
             failures = tx.all("cause_failures", since_at=since, until_at=FAR_FUTURE, cap=MAX_DEAD_EXAMINED)
             # Skip errors that this process cannot decrypt, because they cannot be grouped by cause.
@@ -44,6 +49,7 @@ class CauseMethods(StoreMethods):
 
     @retry_transient
     def note_cause(self, cause: str, note: str, by: str) -> bool:
+        """Replace the operator's note on a group of similar failures. Returns False if no such group is stored."""
         with self._db.write() as tx:
             return tx.run("cause_note", cause=cause, note=storable(note), by=storable(by)) > 0
 
@@ -110,5 +116,6 @@ class CauseReading(StoreMethods):
     """Read-only queries for the history of groups of similar failures."""
 
     def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
+        """Return the stored history of each of these groups of similar failures, by the group's key."""
         with self._db.read() as tx:
             return _read_histories(tx, causes)

@@ -31,24 +31,40 @@ SCAN_PAGE_BYTES = 2_000_000
 
 
 class EncryptionMethods(StoreMethods):
-    """The SQL implementation of `relet.store.port.encryption.EncryptionPort`."""
+    """Store methods for encryption at rest.
+
+    Once keys are set, user data is encrypted on writing and decrypted on reading, and a job can be claimed only through
+    a connection that has its key. A value that cannot be decrypted is returned in its stored form. See
+    `relet.formats.envelope`.
+    """
 
     def use_keys(self, setting: str) -> None:
+        """Use the keys from the `keys` setting from now on. Raises SettingsError if they cannot be loaded."""
         from relet.store.db.cipher import Cipher
 
         self._db.cipher = Cipher(setting)
 
     @property
     def encryption(self) -> Encryption | None:
+        """The encryption state of this connection, or None if no keys are set."""
         return self._db.cipher
 
     @retry_transient
     def scan_values(self, after: str, *, rotate: bool) -> Scanned:
+        """Count one page of stored values by encryption key. `after` is the previous page's cursor, or empty to start.
+
+        With `rotate`, also re-encrypt values that do not use the current key, skipping rows that other transactions
+        have locked. Raises UsageError if `after` is not a cursor from an earlier page.
+        """
 
         return _scan_page(self._db, after, rotate=rotate)
 
     @retry_transient
     def find_encrypted(self, terms: Sequence[str], before: bytes | None, window: int) -> list[bytes]:
+        """Search encrypted job arguments, and return the ids of the jobs that match all `terms`, such as `user.id=42`.
+
+        One call checks at most `window` jobs, going back in time from the job id `before`.
+        """
         if self._db.cipher is None or not terms:
             return []
         hashes_by_term = [self._db.cipher.keys.hashes(term) for term in terms]

@@ -47,7 +47,11 @@ MAX_WAITS_ANSWERED = 500
 
 
 class FlowMethods(EventRetentionMethods, ABC):
-    """The SQL implementation of `relet.store.port.flows.FlowPort`."""
+    """Store methods for flows, which are tasks that save each step so that they can resume.
+
+    Most steps are not saved through these methods. A worker saves them in the transaction in which it also saves job
+    outcomes and claims new jobs (`Store.turn`).
+    """
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
@@ -61,6 +65,13 @@ class FlowMethods(EventRetentionMethods, ABC):
         jobs: Sequence[NewJob] = (),
         batches: Sequence[NewBatch] = (),
     ) -> list[Recorded]:
+        """Save steps of one running flow and enqueue its new child jobs, in one transaction.
+
+        Nothing is written if the worker no longer owns the flow's job. Raises the same errors as `enqueue`.
+
+        A closed queue normally refuses new jobs. It still accepts child jobs from its own flows and from their child
+        flows, unless it was closed because a budget ran out.
+        """
         if records[0].writing is WriteMode.START:
             return [self._start_job(session_id, records[0], jobs[0])]
         with self._db.write() as tx:
@@ -85,6 +96,16 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @retry_transient
     def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
+        """Pick the event that arrived first, when a flow waits for several events with `flow.first`.
+
+        `rows` has one flow step for each awaited event. The worker calls this method twice:
+
+        - The first call returns the step whose event arrived first. The worker validates the event and marks the step
+          as done.
+        - The second call deletes the other steps, if that event is still the earliest.
+
+        Nothing is written unless the worker still owns the flow's job, which `record` identifies.
+        """
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
             (answer,) = write_records(tx, session_id, [record])
@@ -92,6 +113,11 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @retry_transient
     def begin_round(self, session_id: bytes, record: StepRecord, next_round: NextRound) -> Recorded:
+        """Start the next iteration of a flow that has called `flow.again`. The current one counts as a success.
+
+        The job stays running. Nothing is written unless the worker still owns the job. Raises UsageError if a child job
+        of the current iteration is unfinished.
+        """
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
             (answer,) = write_records(tx, session_id, [record])
@@ -100,6 +126,7 @@ class FlowMethods(EventRetentionMethods, ABC):
             return answer
 
     def earlier_mailboxes(self, job_id: bytes, task: str, key: str) -> list[tuple[bytes, str]]:
+        """Return the `flow.each` loops that a rerun with this unique key continues, as (flow's job id, step name)."""
         with self._db.read() as tx:
             return earlier_mailboxes(tx, job_id, task, key)
 
@@ -107,6 +134,7 @@ class FlowMethods(EventRetentionMethods, ABC):
     def inherit_cursors(
         self, session_id: bytes, record: StepRecord, mailboxes: Sequence[tuple[bytes, str]]
     ) -> Recorded:
+        """Make a rerun continue the loops from `earlier_mailboxes`, provided that the worker still owns its job."""
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
             (answer,) = write_records(tx, session_id, [record])
@@ -118,6 +146,10 @@ class FlowMethods(EventRetentionMethods, ABC):
     def rerun_if_unread(
         self, session_id: bytes, record: StepRecord, last_keys: Mapping[str, str], rerun: NewJob
     ) -> Recorded:
+        """Make sure that a flow has a rerun if it leaves events unread, provided that the worker still owns its job.
+
+        `last_keys` has the key of the last wait of each `flow.each` loop, by step name.
+        """
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
             (answer,) = write_records(tx, session_id, [record])
@@ -128,6 +160,13 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @retry_transient
     def emit(self, event: NewEvent) -> int:
+        """Store an event, deliver it to the flows that wait for it, and wake them.
+
+        Returns the number of waiting flow steps that received the event.
+
+        Inside a transaction from `Store.begin` or `Store.begin_effects`, the event is only stored, and `deliver`
+        delivers it later. The result is then the number of steps that are currently waiting for it.
+        """
         with self._db.write() as tx:
             answered = run_script(tx, store_event(event))
             if self._db.in_long_transaction:
@@ -153,6 +192,11 @@ class FlowMethods(EventRetentionMethods, ABC):
             return deliver_event(tx, event_id, MAX_WAITS_ANSWERED)
 
     def deliver(self, limit: int) -> int:
+        """Deliver emitted events and the outcomes of finished child jobs to the flows that wait for them, and wake
+        those flows.
+
+        Returns the amount of work found. If that reaches `limit`, there may be more.
+        """
         with self._db.read() as tx:
             events, new_waits = tx.all("delivery_due")[0]
         if events:
@@ -180,6 +224,11 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @retry_transient
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
+        """Start undoing the steps of a dead flow, and return the id of the job that does so.
+
+        Returns None if the flow is not in the dead letters. Raises Refused if the flow has no undo job that is
+        waiting to be started, and UniqueConflict if another job has the flow's unique key.
+        """
         with self._db.write() as tx:
             if not (letters := tx.each("dead_lock", [{"job_id": job_id}])):
                 return None
@@ -201,6 +250,11 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @retry_transient
     def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
+        """End a flow's sleep or timed wait early, and wake the flow. Return the step as it was before the change.
+
+        `step` is the step's label. Raises NotFound if the flow has no such step, and Refused if the step is not an
+        unfinished sleep or wait with a timeout.
+        """
         with self._db.write() as tx:
             row = skip_step(tx, job_id, step, by)
         # Ignore errors while waking the flow, because the step is already saved as skipped.
@@ -210,6 +264,16 @@ class FlowMethods(EventRetentionMethods, ABC):
         return row
 
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
+        """Clean up one page of flows on behalf of workers that run an older Relet (schema version 17).
+
+        This does three things that those workers omit:
+
+        - It deletes the steps of deleted jobs.
+        - It passes the outcomes of finished child jobs to their flows.
+        - It records that a flow's undo job was cancelled.
+
+        Returns the value to pass as `after` for the next page, or None at the end.
+        """
         with self._db.read() as tx:
             page = tx.all("flow_sweep", past=after, limit=limit)
             ended = tx.all("step_overlooked", past=after, least=page[-1][0]) if page else []

@@ -54,50 +54,94 @@ class RelationalInsights(
     InboxReading,
     ProblemReading,
 ):
-    """The SQL implementation of `relet.store.port.insights.Insights`, which documents each method."""
+    """Read-only queries for inspecting the store. They are bounded, use keyset pagination, and never block a worker."""
 
     def __init__(self, db: DbConnection) -> None:
         self._db = db
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:
+        """Limit the total time of all reads in the block to `us`. A read that exceeds it is aborted with Contended."""
         return self._db.time_limit(us)
 
     def session(self, session_id: bytes) -> SessionRow | None:
+        """Return the record that a worker created when it registered, or None if it does not exist.
+
+        Two fields are not filled in, because they come from other tables:
+
+        - `held`: how many jobs the worker is running.
+        - `holder`: which worker is active, if this one belongs to an active/standby group.
+        """
         with self._db.read() as tx:
             return session_row(tx, session_id)
 
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
+        """Return the registered workers, even if their lease has expired, and those that stopped recently.
+
+        A stopped worker is included if its session ended within the last `ended_within_us`.
+        """
         with self._db.read() as tx:
             return session_rows(tx, ended_within_us)
 
     def due_queues(self, cap: int = 10_000) -> set[str]:
+        """Return the queues with work that is due, but that only a worker can make ready.
+
+        Examples are a delayed job, a schedule, a flow whose event has come, and a job whose rate limit has room again.
+        """
         with self._db.read() as tx:
             return {queue for (queue,) in tx.all("due_queues", cap=cap)} | queues_of_due_schedules(tx, cap)
 
     def why(self, job_id: bytes) -> JobSituation | None:
+        """Return all facts that determine whether a job can run now, from one snapshot, or None if there is no such
+        job.
+
+        `relet.rules.why.jobs` turns them into an explanation.
+        """
         from relet.store.jobs.why_facts import situation_of
 
         with self._db.read() as tx:
             return situation_of(tx, job_id)
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
+        """Return all facts that determine whether a schedule creates a job now, or None if it does not exist.
+
+        `relet.rules.why.schedule` turns them into an explanation.
+        """
         from relet.store.schedules.why_facts import schedule_situation_of
 
         with self._db.read() as tx:
             return schedule_situation_of(tx, schedule)
 
     def has_move_record(self) -> bool:
+        """Return whether this store's data is being moved to or from another database.
+
+        If the store already accepts work, True means that the history of finished jobs is not fully copied yet.
+        """
         with self._db.single_read() as tx:
             return bool(tx.all("catalog_has_move_record")[0][0])
 
     def schema(self) -> tuple[int, int]:
+        """Return the schema version, and the oldest schema version that code must support in order to write to the
+        store.
+        """
         with self._db.read() as tx:
             return _read_schema_version(tx)
 
     def catch_up(self) -> bool:
+        """Wait until this copy of the database has every acknowledged write. Return whether it may have been behind.
+
+        Call this before reporting that something does not exist, and read again if the result is True. Only a cluster
+        node can be behind. Raises StoreUnavailable if the node cannot catch up.
+        """
         return False
 
     def health(self, cap: int = 100_000) -> dict[str, Any]:
+        """Return the facts that `relet doctor` checks.
+
+        Every engine provides `now`, `capped_at`, `oldest_ready_at`, `next_due_at`, `dead_unresolved`, `dead_oldest_at`,
+        `sessions_live`, `sessions_lapsed`, `claims_expired`, `queues_paused`, `queues_closed`, `schema_version` and
+        `schema_floor`. Each engine adds its own facts: name, version, durability, sizes, clock offset, connection
+        pooler and file system.
+        """
         with self._db.read() as tx:
             facts = _read_health_facts(tx, cap)
         return facts | self.engine_facts()

@@ -1,6 +1,6 @@
-"""The SQL implementation of active/standby groups, in which only one worker at a time claims jobs.
+"""Store methods for active/standby groups, in which only one worker at a time claims jobs.
 
-The active role is called the group's "seat". `relet.store.port.leadership` documents each method.
+The active role is called the group's "seat".
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from relet.store.port.leadership import Seat
 
 
 class LeadershipMethods(StoreMethods):
-    """The SQL implementation of `relet.store.port.leadership.LeadershipPort`."""
+    """Store methods that decide which of several standby workers is the active one."""
 
     def seat(self, name: str) -> Seat:
+        """Return which worker is active in the named active/standby group, and which one is chosen to follow it."""
         rows = self._read_rows("seat_get", seat=name)
         if not rows:
             return Seat()
@@ -21,6 +22,11 @@ class LeadershipMethods(StoreMethods):
 
     @retry_transient
     def take_seat(self, name: str, session_id: bytes) -> bool:
+        """Make this worker the active one in its active/standby group, so that it may claim jobs from now on.
+
+        Returns False if another worker is active, or has been chosen to become active next. A worker on standby cannot
+        claim jobs, but can still save the outcomes of jobs that it is running.
+        """
         with self._db.write() as tx:
             tx.run("seat_make", seat=name)
             tx.all("seat_lock", seat=name)
@@ -31,6 +37,10 @@ class LeadershipMethods(StoreMethods):
 
     @retry_transient
     def leave_seat(self, name: str, session_id: bytes) -> None:
+        """Make this worker give up the active role in its active/standby group.
+
+        It finishes its running jobs, but claims no more. Even a claim request that it has already sent gets no jobs.
+        """
         with self._db.write() as tx:
             tx.all("seat_lock", seat=name)
             tx.all("reclaim_lock_session", session_id=session_id)
@@ -39,6 +49,10 @@ class LeadershipMethods(StoreMethods):
 
     @retry_transient
     def promise_seat(self, name: str, session_id: bytes) -> bool:
+        """Request that the active worker of the failover group `name` hands over to this standby worker.
+
+        Returns False if this worker is not alive, is shutting down, or is already active.
+        """
         with self._db.write() as tx:
             tx.run("seat_make", seat=name)
             return tx.run("seat_set_successor", seat=name, session_id=session_id) > 0

@@ -1,4 +1,4 @@
-"""Read the data from which operational problems are detected. See `relet.store.port.problems`."""
+"""Read the data from which operational problems are detected."""
 
 from __future__ import annotations
 
@@ -43,9 +43,14 @@ SAMPLE_RANGES = 50
 
 
 class ProblemReading(StoreMethods):
-    """The SQL implementation of `relet.store.port.problems.ProblemInsights`."""
+    """The read-only queries for the list of problems."""
 
     def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
+        """Read the data that Relet needs to list problems for operators, such as stuck jobs and failing queues.
+
+        - `cap`: the maximum number of stuck jobs of each kind to examine.
+        - `schedules`: the maximum number of schedules to return. Failing schedules come first, then those due soonest.
+        """
         failed_cap = min(cap, MAX_FAILED_JOBS)
         with self._db.read() as tx:
             worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, old_dead_until = tx.all("problem_times")[0]
@@ -88,6 +93,7 @@ class ProblemReading(StoreMethods):
             )
 
     def running_jobs(self, limit: int) -> list[RunningJob]:
+        """Return the jobs that live workers are running, the earliest claimed first."""
         with self._db.read() as tx:
             rows = tx.all("problem_runs", limit=limit)
             # Workers may disagree during a deploy. Sorting makes the longest timeout of a task win.
@@ -101,6 +107,7 @@ class ProblemReading(StoreMethods):
         return runs
 
     def keys_blocked_by(self, job_ids: Sequence[bytes]) -> list[BlockedKey]:
+        """Return the order keys and limit keys that have waiting jobs, and that these jobs alone fully occupy."""
         if not (params := [{"job_id": job_id} for job_id in job_ids]):
             return []
         with self._db.read() as tx:
@@ -116,6 +123,10 @@ class ProblemReading(StoreMethods):
         ]
 
     def task_outcomes(self, task: str, queues: Sequence[str]) -> list[Outcomes]:
+        """Return how a task's jobs have ended, oldest first: by minute for this hour and the last, and by hour for a day.
+
+        Periods in which no job has succeeded, failed or expired are left out.
+        """
         with self._db.read() as tx:
             now = now_in(tx)
             hour_at = _last_hour(now)
@@ -131,17 +142,30 @@ class ProblemReading(StoreMethods):
         return [Outcomes(*period, *map(sum, zip(*periods[period], strict=True))) for period in sorted(periods)]
 
     def queue_resumed_at(self, queue: str) -> int:
+        """Return when a queue's last long pause ended, or 0 if that is unknown.
+
+        A pause is long if it has lasted half of the queue's `max_wait`, or half an hour if the queue has none.
+        """
         return max((at for (at,) in self._read_rows("problem_queue_resumed", queue=queue)), default=0)
 
     def limit_resumes_at(self, limit: str, long_us: int) -> int:
+        """Return when an operator's pause of a limit without keys ends or has ended, or 0 if there is none.
+
+        A current pause counts if it has a reason or an end, and a past one if it has lasted at least `long_us`.
+        """
         rows = self._read_rows("problem_limit_pause", rule=limit, long_us=long_us, until_at=FOREVER)
         return max((at for (at,) in rows), default=0)
 
     def last_exits(self) -> list[WorkerExit]:
+        """Return how the most recent workers have ended, the latest first. Those that only send webhooks are left out."""
         rows = self._read_rows("problem_last_exits", task=json.dumps([webhook.TASK]), limit=MAX_EXITS)
         return [WorkerExit(json.loads(queues), bool(is_burst), cause) for queues, is_burst, cause in rows]
 
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
+        """Return the tasks of the jobs that have been ready since `until_at` or longer.
+
+        Only the first and the last of these jobs of each priority are examined.
+        """
         late: list[LateTask] = []
         with self._db.read() as tx:
             for (rank,) in tx.all("problem_lanes", queue=queue, limit=MAX_LANES):
@@ -153,6 +177,10 @@ class ProblemReading(StoreMethods):
         return late
 
     def estimate_arrivals(self, queue: str, ranks: Collection[int], since_at: int, cap: int) -> float:
+        """Estimate how many ready jobs of these ranks have become ready since a time, up to about `cap` for each rank.
+
+        The result is exact if `cap` is at most 1,000, and otherwise comes from a sample of that size.
+        """
         total = 0.0
         with self._db.read() as tx:
             for rank in ranks:
@@ -169,12 +197,15 @@ class ProblemReading(StoreMethods):
         return total
 
     def throughput(self, queue: str, since_at: int, step_us: int) -> Throughput:
+        """Sum up a queue's runs since a time, which must be a multiple of `step_us`. That is a minute or an hour."""
         return Throughput(*self._read_rows("problem_throughput", queue=queue, since_at=since_at, step_us=step_us)[0])
 
     def unreleased_jobs(self, cap: int) -> dict[str, int]:
+        """Return, by queue, since when jobs have been due without a worker having made them ready."""
         return {row[0]: row[1] for row in self._read_rows("problem_unreleased_jobs", cap=cap)}
 
     def failing_queues(self) -> set[str]:
+        """Return the names of the queues with too many failed runs."""
         with self._db.single_read() as tx:
             rows = read_all_health(tx)
         return {

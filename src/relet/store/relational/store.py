@@ -42,10 +42,9 @@ from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import HealthMethods
 from relet.store.metrics.outages import OutageMethods
 from relet.store.metrics.run_stats import RunStatsMethods, count_runs
-from relet.store.port.insights import Insights
 from relet.store.port.notifier import Notifier
 from relet.store.port.run_locks import RunMark
-from relet.store.port.store import EffectsTransaction, StoreTransaction
+from relet.store.port.store import EffectsTransaction, Insights, StoreTransaction
 from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, Lane, LimitedQueue, TurnResult, WhileWaiting
 from relet.store.relational.access import AccessMethods
 from relet.store.relational.admin import AdminMethods
@@ -96,9 +95,15 @@ class RelationalStore(
     FlowMethods,
     ABC,
 ):
-    """The SQL implementation of `relet.store.port.store.Store`, which documents each method."""
+    """One connection to the database that holds the jobs. Other packages know this class as `Store`.
 
+    `relet.store.port.store` has the rules for all methods. Each base class adds the methods of one subject.
+    """
+
+    url: str
+    """The store's URL, with secrets removed."""
     has_single_writer = False
+    """True if an open write transaction blocks all other writers, as on SQLite."""
 
     def __init__(self, db: DbConnection) -> None:
         self._db = db
@@ -106,32 +111,52 @@ class RelationalStore(
         self.url = db.url
 
     def raise_if_caller_holds_lock(self) -> None:
-        """Do nothing by default. This is a deadlock check for databases with a single write lock, such as SQLite.
+        """Raise UsageError if the calling code has its own open transaction that this store would have to wait for.
 
-        Their stores raise an error here if the caller already holds that lock, and so would wait for itself.
+        Only an engine with a single write lock, such as SQLite, needs this check.
         """
 
     def set_give_way_check(self, should_give_way: Callable[[], bool] | None) -> None:
-        """Do nothing by default. Stores with a single write lock, such as SQLite, override this to break deadlocks.
+        """Set a callback that can abort an enqueue that is waiting for a database lock, in order to break a deadlock.
 
-        In those stores, an enqueue stops waiting for the lock as soon as `should_give_way()` returns True.
+        The enqueue calls `should_give_way()` repeatedly while it waits. If the callback returns True, the enqueue
+        raises `EnqueueGaveWay`. Pass None to remove the callback.
+
+        Only an engine with a single write lock, such as SQLite, uses the callback.
         """
 
     def interrupt(self) -> None:
-        """Cancel the running SQL statement. This default does nothing, because only a database server supports that."""
+        """Ask the database server to cancel the statement that another thread is running on this connection.
+
+        That thread gets `Contended`, and its transaction is rolled back. This method does not wait for the server, and
+        does nothing on engines without a server.
+        """
 
     def delays(self) -> list[tuple[int, int]]:
+        """Return the periods since the last call in which this connection waited over a second for the database's write
+        lock.
+
+        Each period is (start, end) on the host's monotonic clock. The list is empty on engines where one writer does
+        not block all others.
+        """
         return []
 
     def close(self) -> None:
+        """Close the connection. Calling this again is harmless."""
         self._db.close()
 
     @retry_transient
     def now(self) -> int:
+        """Return the store's wall-clock time, in microseconds."""
         with self._db.single_read() as tx:
             return now_in(tx)
 
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
+        """Write all of the jobs or none of them, together with the batches that they belong to.
+
+        Raises UniqueConflict if a unique key is taken and `on_conflict` is "raise", Refused if a queue is closed,
+        NotFound if a parent job does not exist, and UsageError if the jobs' dependencies form a cycle.
+        """
         if not (jobs or batches):
             return []
         jobs = mark_parents(jobs if self._db.cipher is None else self._db.cipher.encrypt_jobs(jobs))
@@ -187,10 +212,14 @@ class RelationalStore(
         request: ClaimRequest | None,
         meanwhile: WhileWaiting = None,
     ) -> TurnResult:
-        """Save the results of a worker's finished jobs, and claim new jobs for it.
+        """Save the outcomes of a worker's finished jobs and claim new jobs for it, normally in one transaction.
 
-        `meanwhile` is a callback that lets the worker do other work while it waits for the database. The right moment
-        to call it depends on the database, so each subclass implements this method.
+        - `settles`: the outcomes. An outcome is also counted in the statistics if its field `ran` is set.
+        - `updates`: the progress reports and logs of running jobs.
+        - `meanwhile`: a callback that runs just before this method waits for the server or the disk.
+
+        With hundreds of outcomes, saving and claiming may be two transactions. If this method raises OutcomeUnknown,
+        either or both of them may have committed.
         """
 
     def _turn(
@@ -226,44 +255,78 @@ class RelationalStore(
         """Move the requested jobs from `ready` to `running`, as far as limits allow. Each engine implements this."""
 
     def notifier(self) -> Notifier | None:
+        """Return the notifier that signals when jobs may have become ready, because they were enqueued, due or
+        reclaimed.
+
+        Returns None if the worker must rely on polling alone. The notifier belongs to this connection and is closed
+        with it.
+        """
         return None
 
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
-        """Do nothing. By default, new jobs wake all idle workers, so the store need not track which are idle."""
+        """Record whether a worker that listens on one connection and claims on another is waiting for new jobs.
+
+        This and the next two methods do nothing by default, because new jobs then wake all idle workers.
+        """
 
     def hand_over(self, session_id: bytes, lanes: Sequence[Lane]) -> None:
-        """Do nothing, for the same reason."""
+        """Stop waking a worker that cannot take jobs for now, and wake others for the first jobs of these lanes.
+
+        The worker is woken again once one of its claims has found nothing.
+        """
 
     def set_session_gathering(self, session_id: bytes, sizes: Mapping[str, int]) -> None:
-        """Do nothing, for the same reason."""
+        """Record the sizes of the chunks that a worker is gathering, so that their items wake it. Never raises."""
 
     def begin_effects(self, session_id: bytes, mark: RunMark | None = None) -> EffectsTransaction:  # noqa: ARG002  SQLite has no sessions to end
+        """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends.
+
+        With a `mark`, PostgreSQL first ends the transactions that earlier runs of the same job or step have left open.
+        """
         return RelationalEffects(self._db, session_id, self)
 
     def mark_as_spare(self) -> None:
-        """Do nothing. An idle connection to a file costs nothing that another process needs."""
+        """Let the store close its connection to a server while it is idle. The next call connects again.
+
+        An idle connection to a file costs nothing that another process needs, so the default does nothing.
+        """
 
     def reset_for_reuse(self) -> bool:
-        """Reset the connection for its next user, and return whether it can be reused.
+        """Reset the connection after user code has run a transaction on it, so that the connection can be reused.
 
-        This default returns False. Opening a SQLite file is cheap, and a connection's pragmas and functions cannot be
-        reset.
+        Returns False if it cannot be reused and must be closed.
+
+        That is the default, because opening a SQLite file is cheap, and its pragmas and functions cannot be reset.
         """
         return False
 
     def begin(self) -> StoreTransaction:
+        """Open a transaction that groups several calls to this store.
+
+        Until the transaction ends, every call to this store runs inside it. A nested `begin` joins it too.
+        """
         return RelationalEffects(self._db, b"", self)
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
+        """Return the queue position of the last ready job for each (queue, priority) pair in `lanes`.
+
+        A worker calls this when it cannot run any of the ready jobs, so that its next search can skip them all. A
+        result is never lower than `Lane.after`, so the search never moves backwards.
+        """
         with self._db.read() as tx:
             ends = [tx.all("lane_end", queue=lane.queue, rank=lane.rank, seq=lane.after)[0][0] for lane in lanes]
         return [lane.after if end is None else end for lane, end in zip(lanes, ends, strict=True)]
 
     def ranks(self, queues: Sequence[str]) -> list[tuple[str, int]]:
+        """Return the (queue, rank) pairs that have ready jobs, where the rank is the negated priority.
+
+        Only `queues` are checked, or all queues if it is empty. The query uses only index lookups.
+        """
         with self._db.single_read() as tx:
             lanes = [(queue, rank) for queue, rank in tx.all("lane_ranks")]
             return [pair for pair in lanes if pair[0] in queues] if queues else lanes
 
     @property
     def insights(self) -> Insights:
+        """The read-only queries, which use the same connection."""
         return RelationalInsights(self._db)

@@ -1,4 +1,4 @@
-"""The SQL implementation of webhooks.
+"""Store webhooks and their deliveries.
 
 Events are first recorded in the table `outbox`. This module turns each into a message (a "delivery") and a job that
 sends it.
@@ -60,7 +60,10 @@ _SECRETS = msgspec.json.Decoder(tuple[Secret, ...])
 
 
 class WebhookMethods(StoreMethods, ABC):
-    """The SQL implementation of `relet.store.port.webhooks.WebhookPort`."""
+    """Store methods for webhooks and their deliveries.
+
+    Methods that take a webhook's name return False if it is unknown.
+    """
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
@@ -75,6 +78,11 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def put_webhook(self, webhook: Webhook, secret: str, by: str) -> bool:
+        """Create a webhook with this secret, or update an existing one and keep its secrets. Returns True only if it is
+        new.
+
+        The webhook receives the events that are committed from now on.
+        """
         with self._db.write() as tx:
             tx.all("webhook_lock")
             values = _webhook_params(webhook)
@@ -86,6 +94,10 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def delete_webhook(self, webhook: str) -> bool:
+        """Delete a webhook.
+
+        Past deliveries stay in the history, and unsent ones are dropped. Returns False if it is unknown.
+        """
         with self._db.write() as tx:
             tx.all("webhook_lock")
             deleted = tx.run("webhook_delete", webhook=webhook) > 0
@@ -94,6 +106,10 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def disable_webhook(self, webhook: str, by: str, reason: str) -> bool:
+        """Stop sending events to a webhook, and drop its unsent messages.
+
+        Returns False if it is unknown or already disabled.
+        """
         with self._db.write() as tx:
             tx.all("webhook_lock")
             changed = tx.run("webhook_disable", webhook=webhook, by=storable(by), reason=storable(reason)) > 0
@@ -107,6 +123,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def enable_webhook(self, webhook: str, by: str) -> bool:
+        """Enable a webhook, so that it receives the events that happen from now on."""
         with self._db.write() as tx:
             tx.all("webhook_lock")
             changed = tx.run("webhook_enable", webhook=webhook, by=storable(by)) > 0
@@ -115,6 +132,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def rotate_webhook(self, webhook: str, secret: str, keep_us: int, by: str) -> bool:
+        """Sign messages with this new secret, and for another `keep_us` also with the previous secrets."""
         with self._db.write() as tx:
             tx.all("webhook_lock")
             rows = tx.all("webhook_rows", webhook=webhook)
@@ -126,9 +144,15 @@ class WebhookMethods(StoreMethods, ABC):
 
     # ── creating deliveries ───────────────────────────────────────────────────────────────────────────────────────
     def webhook_backlog(self) -> WebhookBacklog:
+        """Return whether there is webhook work to do, using one query."""
         return WebhookBacklog(*map(bool, self._read_rows("outbox_news", queue=QUEUE)[0]))
 
     def create_deliveries(self, ids: Callable[[int], list[bytes]], limit: int) -> int:
+        """Create a webhook message, and a job that sends it, for each of up to `limit` recorded events.
+
+        Returns the number of events handled. While the queue `webhooks` is closed, the events stay recorded and
+        the result is 0.
+        """
         if self._is_delivery_queue_closed():
             return 0
         by_message = partial(self._write_batch, "webhook messages", partial(_create_selected_deliveries, ids), limit)
@@ -150,6 +174,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def send_webhook(self, webhook: str, event: str, delivery_id: bytes) -> bool:
+        """Enqueue a test message with this delivery id, for an event that has not really happened."""
         with self._db.write() as tx:
             if not tx.all("webhook_rows", webhook=webhook):
                 return False
@@ -163,6 +188,10 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def resend(self, delivery_id: bytes, job_id: bytes) -> bool:
+        """Send a webhook message again, unchanged, through a new job with this id. Returns False if it does not exist.
+
+        Raises Refused if the message is still pending or its webhook is disabled.
+        """
         with self._db.write() as tx:
             if not tx.all("delivery_lock", id=delivery_id):
                 return False
@@ -180,12 +209,19 @@ class WebhookMethods(StoreMethods, ABC):
     # ── delivery attempts ─────────────────────────────────────────────────────────────────────────────────────────
     @retry_transient
     def save_delivery_body(self, delivery_id: bytes, body: str, form: Format) -> DeliveryRow | None:
+        """Save the body of a webhook message unless one is already saved, and return the delivery with its
+        saved body.
+        """
         with self._db.write() as tx:
             tx.run("delivery_body", id=delivery_id, body=storable(body), format=form)
             return _read_delivery(tx, delivery_id)
 
     @retry_transient
     def begin_delivery_attempt(self, delivery_id: bytes) -> int:
+        """Record a delivery attempt before it is made, and return its number.
+
+        Until `finish_delivery_attempt` records the result, the attempt is shown as possibly interrupted.
+        """
         with self._db.write() as tx:
             locked = tx.all("delivery_lock", id=delivery_id)
             tx.run("delivery_trying", id=delivery_id, error=RESULT_UNKNOWN)
@@ -194,6 +230,10 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def finish_delivery_attempt(self, delivery_id: bytes, n: int, attempt: DeliveryResult) -> WebhookHealth | None:
+        """Record the result of a delivery attempt, and return the webhook's status if the attempt failed.
+
+        Returns None if the message was delivered or does not belong to a registered webhook.
+        """
         with self._db.write() as tx:
             locked = tx.all("delivery_lock", id=delivery_id)
             if not locked:
@@ -212,6 +252,10 @@ class WebhookMethods(StoreMethods, ABC):
             return next((WebhookHealth(bool(on), int(n), int(now) - int(since)) for on, n, since, now in rows), None)
 
     def prune_deliveries(self, older_us: int, limit: int) -> int:
+        """Delete up to `limit` deliveries that are older than `older_us` and not pending.
+
+        Returns the number deleted.
+        """
         return min(limit, sum(self._write_batch("old deliveries", partial(_delete_old_deliveries, older_us), limit)))
 
 
@@ -252,20 +296,24 @@ def _read_delivery(tx: Tx, delivery_id: bytes) -> DeliveryRow | None:
 
 
 class WebhookReading(StoreMethods):
-    """The SQL implementation of `relet.store.port.webhooks.WebhookInsights`."""
+    """Read-only queries for webhooks and their deliveries."""
 
     def origin(self) -> str:
+        """Return an identifier that is unique to this store. A copy of the database has the same identifier."""
         return str(self._read_rows("origin")[0][0])
 
     def webhooks(self) -> list[WebhookRow]:
+        """Return all webhooks, sorted by name."""
         return [_webhook_row(row) for row in self._read_rows("webhook_rows", webhook="")]
 
     def webhook_queue(self, cap: int) -> WebhookQueue:
+        """Divide the first `cap` ready jobs of the queue `webhooks` into deliveries and other jobs."""
         rows = self._read_rows("ready_deliveries", queue=QUEUE, task=TASK, cap=cap)
         found = {bool(is_delivery): ReadyJobs(jobs, oldest_at) for is_delivery, jobs, oldest_at in rows}
         return WebhookQueue(deliveries=found.get(True), others=found.get(False))
 
     def webhook(self, webhook: str) -> WebhookRow | None:
+        """Return the webhook with this name, or None."""
         rows = self._read_rows("webhook_rows", webhook=webhook) if webhook else []
         return _webhook_row(rows[0]) if rows else None
 
@@ -277,6 +325,9 @@ class WebhookReading(StoreMethods):
         before: bytes | None = None,
         limit: int = 50,
     ) -> list[DeliveryRow]:
+        """Return a page of deliveries, newest first, optionally filtered by webhook, state and the job they
+        are about.
+        """
         conditions = {
             "webhook": webhook,
             "state": state,
@@ -288,10 +339,12 @@ class WebhookReading(StoreMethods):
         return [DeliveryRow(*row) for row in rows]
 
     def delivery(self, delivery_id: bytes) -> DeliveryRow | None:
+        """Return the delivery with this id, or None."""
         with self._db.read() as tx:
             return _read_delivery(tx, delivery_id)
 
     def delivery_attempts(self, delivery_id: bytes) -> list[DeliveryAttemptRow]:
+        """Return the attempts to send a delivery, oldest first."""
         return [DeliveryAttemptRow(*row) for row in self._read_rows("delivery_attempts", id=delivery_id)]
 
 

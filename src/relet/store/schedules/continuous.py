@@ -55,7 +55,11 @@ class ContinuousScheduleMethods(ControlMethods):
 
     @retry_transient
     def record_passes(self, passes: Sequence[Passes]) -> None:
-        """Record successful iterations of jobs that call their task in an endless loop (`continuous=True`).
+        """Record that tasks with `continuous=True` have completed more iterations.
+
+        Such a task runs as one long job that calls the task's function again and again. Each successful call counts as
+        a success of the task's schedule, and resets the job's failure counters. Jobs whose run has ended in the
+        meantime are skipped.
 
         To avoid deadlocks, this locks jobs first and schedules second, like the transaction that finishes a job.
         """
@@ -72,7 +76,10 @@ class ContinuousScheduleMethods(ControlMethods):
             tx.many("pass_record", successes)
 
     def trim_schedules(self, grace_us: int) -> list[SurplusRun]:
-        """Cancel always-running jobs that are no longer needed, for example because their schedule was paused.
+        """Cancel the endlessly looping jobs (`continuous=True`) that their schedules no longer need, and return them.
+
+        A job is no longer needed if its schedule was disabled, paused, deleted or redefined, is dormant, or now asks
+        for fewer copies.
 
         Each job is cancelled in its own transaction. It is harmless if another worker cancels the same job too.
         """

@@ -16,11 +16,20 @@ class DueTimeMethods(StoreMethods):
     """Store methods that correct the due times of retries and schedules."""
 
     def correct_retries(self, limit: int) -> int:
+        """Correct the due times of job retries that were scheduled while the system clock was wrongly ahead.
+
+        Handles up to `limit` retries, and returns their number.
+        """
         if not self._read_rows("retries_ahead_any"):
             return 0
         return sum(self._write_batch("retries that are due too late", _correct_retries, limit))
 
     def correct_schedules(self, after: str, limit: int) -> str | None:
+        """Recompute when schedules are next due, in case the rules of a time zone have changed.
+
+        One call handles `limit` schedules in name order, starting after the name `after`. Returns the `after` for the
+        next call, or None if no schedules are left.
+        """
         rows = self._read_rows("schedule_upcoming", after=after, limit=limit)
         for row in rows:
             self.isolation.run_one(f"schedule {row[0]}", partial(self._correct_schedule, row))
@@ -39,9 +48,17 @@ class DueTimeMethods(StoreMethods):
             self._write_one("schedule_correct", schedule=name, revision=revision, **times)
 
     def next_admission(self) -> int | None:
+        """Return the next time at which a job that is held back by a named `Limit` may start, or None.
+
+        Such a job is waiting either for the rate limit to allow it, or for a pause to end.
+        """
         return self._read_rows("next_admission")[0][0]
 
     def next_start(self) -> int | None:
+        """Return the earliest time at which a delay, a rate limit or a pause that holds back a job ends, if any.
+
+        This reads all scheduled jobs, so it is meant for the test harness and for summaries.
+        """
         return self._read_rows("next_start")[0][0]
 
 

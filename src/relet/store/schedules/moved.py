@@ -21,6 +21,7 @@ class MovedRoutineMethods(StoreMethods):
     """The store method for routines whose task name has changed."""
 
     def rename_waiting_runs(self, limit: int) -> RenamedRuns:
+        """Give up to `limit` waiting runs their routine's new task name, if the live workers know only that name."""
         with self._db.read() as tx:
             outdated, stranded = _find_outdated_runs(tx)
         renamed = sum(self._write_batch("runs of moved routines", partial(_rename, stranded), limit)) if stranded else 0

@@ -26,23 +26,33 @@ class ScheduleReading(StoreMethods):
     """The store methods that read schedules, and the history of the jobs that they have created or skipped."""
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
+        """Return all schedules, or all of one kind, sorted by name."""
         with self._db.read() as tx:
             return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in tx.all("schedule_rows", kind=kind)])
 
     def schedule_page(self, kind: str, search: str, after: str, limit: int | None) -> list[ScheduleRow]:
+        """Return the schedules of one kind whose name contains `search` and sorts after `after`, sorted by name.
+
+        ASCII letters match regardless of case. If `limit` is None, all of them are returned.
+        """
         size = _NO_LIMIT if limit is None else page_size(limit)
         with self._db.read() as tx:
             rows = tx.all("schedule_page", kind=kind, name_like=like_pattern(search), schedule=after, limit=size)
             return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in rows])
 
     def schedule(self, schedule: str) -> ScheduleRow | None:
+        """Return the schedule with this name, or None."""
         with self._db.read() as tx:
             return read_schedule(tx, schedule)
 
     def schedule_counts(self) -> ScheduleCountsRow:
+        """Count the schedules by status."""
         return ScheduleCountsRow(*map(int, self._read_rows("schedule_counts")[0]))
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:
+        """Return what happened at each due time of a schedule before `before` (job created or skipped),
+        newest first.
+        """
         older = LATEST_AT if before is None else before
         rows = self._read_rows("firing_page", schedule=schedule, older_at=older, limit=page_size(limit))
         return [FiringRow(*row) for row in rows]

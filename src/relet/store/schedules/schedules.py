@@ -67,9 +67,17 @@ MAX_BACKFILL_RUNS = 1_000
 
 
 class ScheduleMethods(StoreMethods, ABC):
-    """The store methods that change schedules and create their jobs, on all database engines."""
+    """Store methods for schedules, which create jobs at due times, when triggered, or continuously.
+
+    Methods that change a schedule by name return False if it does not exist.
+    """
 
     def declare_schedules(self, schedules: Sequence[Schedule], by: str) -> DeclareResult:
+        """Store the schedules declared in code.
+
+        If a name is already used by a schedule of another kind (for example one added at run time), that declaration is
+        skipped and reported in the result.
+        """
         changed = 0
         taken = list[ReassignedRoutine]()
         refused = list[tuple[str, str]]()
@@ -84,6 +92,11 @@ class ScheduleMethods(StoreMethods, ABC):
         return DeclareResult(changed, tuple(taken), tuple(refused))
 
     def put_schedule(self, schedule: Schedule, by: str) -> bool:
+        """Create or change a schedule. An existing one keeps its run history, and stays paused or disabled if it was.
+
+        Returns False if nothing changed. Raises Refused if the name belongs to a schedule of another kind, for example
+        one declared in code.
+        """
         return self._write_schedule(schedule, by).changed > 0
 
     @retry_transient
@@ -114,6 +127,10 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @retry_transient
     def delete_schedule(self, schedule: str) -> bool:
+        """Delete a schedule but keep its jobs. Returns False if it does not exist.
+
+        Raises Refused if the schedule is a routine that a live worker declares.
+        """
         with self._db.write() as tx:
             stored = _lock_schedule(tx, schedule)
             if stored is None:
@@ -128,17 +145,27 @@ class ScheduleMethods(StoreMethods, ABC):
             return tx.run("schedule_delete", schedule=schedule) > 0
 
     def pause_schedule(self, schedule: str, by: str, reason: str) -> bool:
+        """Stop a schedule from creating jobs until it is resumed. Users can still trigger it manually."""
         return self._write_one("schedule_pause", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
 
     @retry_transient
     def resume_schedule(self, schedule: str) -> bool:
+        """Resume a schedule at its next due time, skipping the due times it missed.
+
+        Returns False if it was not paused.
+        """
         return self._reactivate_schedule(schedule, "schedule_resume")
 
     def disable_schedule(self, schedule: str, by: str, reason: str) -> bool:
+        """Stop a schedule from creating jobs until it is enabled. Triggering it manually then requires `force`."""
         return self._write_one("schedule_disable", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
 
     @retry_transient
     def enable_schedule(self, schedule: str) -> bool:
+        """Enable a schedule from its next due time on, and reset its failure count.
+
+        Returns False if it was not disabled.
+        """
         return self._reactivate_schedule(schedule, "schedule_enable")
 
     def _reactivate_schedule(self, name: str, statement: str) -> bool:
@@ -155,6 +182,7 @@ class ScheduleMethods(StoreMethods, ABC):
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
+        """Return when the schedules must next be checked for jobs to create, or None if not until something changes."""
         # One corrupt schedule can make this query fail. In that case, pretend that a schedule is due now.
         # The worker then checks all schedules, reports the corrupt one, and still runs the others.
         return self.isolation.with_fallback(
@@ -166,6 +194,11 @@ class ScheduleMethods(StoreMethods, ABC):
             return next_check_at(tx)
 
     def fire_due(self, ids: MakeIds, limit: int, skip: Collection[str] = (), *, derive_ids: bool = True) -> FiringRound:
+        """Create the jobs of up to `limit` due schedules, exactly once per due time.
+
+        A job's id follows from the store, the schedule and the due time, unless `derive_ids` is false. `ids` generates
+        the other job ids. Dormant routines and the schedules named in `skip` are skipped.
+        """
         fire_selected = partial(fire_due_schedules, ids, skip, derive_ids=derive_ids)
 
         def together() -> list[tuple[FiringRound, list[NewJob]]]:
@@ -185,6 +218,12 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @retry_transient
     def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
+        """Create a run of a schedule now with this job id, or return the reason why it may not run now.
+
+        With `force`, the run is created even if the schedule is disabled, is still running or has unmet dependencies. A
+        continuous schedule can never be triggered. Repeating the call does not create a second run. Raises NotFound for
+        an unknown schedule, and Refused if the queue is closed.
+        """
         with self._db.write() as tx:
             stored = _require_schedule(_lock_schedule(tx, schedule), schedule)
             if tx.all("firing_of", job_id=job_id):  # An earlier call with this job id has already created the job.
@@ -206,6 +245,12 @@ class ScheduleMethods(StoreMethods, ABC):
     def backfill_schedule(
         self, schedule: str, start_at: int, end_at: int, by: str, ids: MakeIds, limit: int = MAX_BACKFILL_RUNS
     ) -> BackfillResult:
+        """Create the missing runs of a schedule for its due times from `start_at` up to but excluding `end_at`.
+
+        At most `limit` runs are created. They obey the schedule's overlap setting but ignore its dependencies.
+        Repeating the call does not create duplicates. Raises NotFound for an unknown schedule, UsageError if it has no
+        due times or `end_at` is in the future, and Refused if it is disabled or its queue is closed.
+        """
         with self._db.write() as tx:
             stored = _require_schedule(_lock_schedule(tx, schedule), schedule)
             now = now_in(tx)
@@ -221,6 +266,10 @@ class ScheduleMethods(StoreMethods, ABC):
     def preview_backfill(
         self, schedule: str, start_at: int, end_at: int, limit: int = MAX_BACKFILL_RUNS
     ) -> BackfillPreview:
+        """Return the due times that `backfill_schedule` would create runs for now.
+
+        Raises the same errors as that method, except for a closed queue.
+        """
         with self._db.read() as tx:
             stored = _require_schedule(read_schedule(tx, schedule), schedule)
             _check_backfill(stored, start_at, end_at, now_in(tx))

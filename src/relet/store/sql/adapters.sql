@@ -1,4 +1,4 @@
--- What adapters for other task libraries keep. See `port/adapters.py`.
+-- What adapters for other task libraries keep. See `jobs/adapters.py`.
 
 -- name: end_notice_add
 insert into relet.end_notice (job_id, task, due_at) select j.id, j.task, 0 from relet.job j where j.id = :job_id

@@ -1,4 +1,4 @@
--- The reports of jobs that are blocked by an earlier run, or that wait for their database. See `port/run_locks.py`.
+-- The reports of jobs that are blocked by an earlier run, or that wait for their database. See `jobs/run_locks.py`.
 
 -- name: blocked_run
 -- The subtraction keeps the planner from using the index of expiry times.

@@ -22,8 +22,8 @@ from relet.store.dependencies.consequences import ADMISSION_FLAGS, admission_fla
 from relet.store.jobs.enqueue_routes import SQLITE_ROUTES, NeedsGeneralRoute, Route
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.turn import delete_claims, fence_of, write_settles
-from relet.store.port.insights import Insights
 from relet.store.port.notifier import Notifier
+from relet.store.port.store import Insights
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,

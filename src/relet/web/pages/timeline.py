@@ -15,8 +15,8 @@ from relet.operations.related_jobs import external_ids_of, members_of
 from relet.records.jobs import JobInfo
 from relet.records.output import to_output
 from relet.runtime.clock import MS
-from relet.store.port.insights import Insights
 from relet.store.port.rows import JobRow
+from relet.store.port.store import Insights
 from relet.web.filters import arguments
 
 MAX_ITEMS = 30
