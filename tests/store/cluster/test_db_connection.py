@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 from itertools import chain, repeat
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import apsw
 import pytest
@@ -34,7 +35,7 @@ from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import REPLAY_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
 from relet.store.cluster.replica import Replica, connect
-from relet.store.cluster.store import ClusterStore
+from relet.store.cluster.store import ClusterInsights, ClusterStore
 from relet.store.db.migrate import SchemaStep, newest, steps
 from relet.store.port.values import SessionInfo
 from tests.store.helpers import IDS, LEASE_US, Worker, put_new
@@ -368,3 +369,19 @@ def test_each_store_method_opens_at_most_one_write_transaction():
     blocks = {(one.name, ast.unparse(one).count("db.write()")) for one in functions}
     assert ("_turn", 1) in blocks
     assert [name for name, count in blocks if count > 1] == []
+
+
+NOT_REPEATED = {"close", "delays", "interrupt", "raise_if_caller_holds_lock", "set_give_way_check"}
+PROPERTIES = {"db", "encryption", "insights"}
+"""A new property needs thought, because the methods of the object that it returns would not be repeated."""
+
+
+@pytest.mark.parametrize("cls", [ClusterStore, ClusterInsights])
+def test_every_public_method_is_repeated_after_a_conflict(cls):
+    store = object.__new__(cls)
+    store._db = SimpleNamespace(repeat=lambda _call: "repeated")
+    members = {name: getattr(cls, name) for name in dir(cls) if not name.startswith("_")}
+    methods = {name for name, member in members.items() if callable(member) or isinstance(member, property)}
+
+    assert len(methods) > 100
+    assert {getattr(store, name)() for name in methods - NOT_REPEATED - PROPERTIES} == {"repeated"}
