@@ -80,7 +80,7 @@ class PruneAdminRecords:
         self._keep_us = max(DAY, keep_us)
 
     def run(self, store: Store) -> int | None:
-        keep_us = max(self._keep_us, store.longest_retention().finished_us)
+        keep_us = store.longest_retention(self._keep_us).finished_us
         return BATCH_PAUSE_US if store.prune_admin(keep_us, BATCH) else None
 
 

@@ -62,7 +62,7 @@ class SweepFlows:
         self._after = store.isolation.run_one(
             "check of flows", partial(store.sweep_flows, self._after or bytes(16), BATCH)
         )
-        keep_us = max(self._keep_us, store.longest_retention().finished_us)
+        keep_us = store.longest_retention(self._keep_us).finished_us
         self._horizon = self._horizon or self._new_horizon(store, keep_us)
         if self._horizon is not None:
             pruned = store.prune_events(keep_us, BATCH, self._horizon)

@@ -69,7 +69,7 @@ class PruneDeliveries(msgspec.Struct):
     keep_us: int
 
     def run(self, store: Store) -> int | None:
-        keep_us = max(self.keep_us, store.longest_retention().finished_us)
+        keep_us = store.longest_retention(self.keep_us).finished_us
         return BATCH_PAUSE_US if store.prune_deliveries(keep_us, BATCH) == BATCH else None
 
 

@@ -54,5 +54,5 @@ class PruneAccessRecords(msgspec.Struct):
     keep_us: int
 
     def run(self, store: Store) -> int | None:
-        before = id_at(store.now() - max(self.keep_us, store.longest_retention().audit_us))
+        before = id_at(store.now() - store.longest_retention(self.keep_us).audit_us)
         return BATCH_PAUSE_US if store.prune_access(before, IDEMPOTENCY_KEEP_US, BATCH) >= BATCH else None

@@ -112,7 +112,7 @@ def retry_with(call: Invocation, job_id: bytes, args: str | None, *, dependents:
 def record_correction(call: Invocation, job_id: bytes) -> None:
     """Link a job to this call's audit entry, so that deleting the job erases the arguments in that entry."""
     if (entry_id := call.audit.entry_id) is not None:
-        keep_us = max(call.app.settings.keep_audit_us, call.store.longest_retention().audit_us)
+        keep_us = call.store.longest_retention(call.app.settings.keep_audit_us).audit_us
         call.store.write_values(partial(link_correction, job_id, entry_id, keep_us))
 
 

@@ -66,12 +66,11 @@ def in_force(recorded: Sequence[WorkerRetention], now: int) -> list[WorkerRetent
     return current
 
 
-def longest(workers: Sequence[WorkerRetention]) -> Retention:
+def longest(workers: Sequence[WorkerRetention], at_least_us: int = 0) -> Retention:
     """Return the longest period of each kind."""
+    asked = [Retention(at_least_us, at_least_us, at_least_us), *(row.retention for row in workers)]
     return Retention(
-        max((row.retention.finished_us for row in workers), default=0),
-        max((row.retention.dead_us for row in workers), default=0),
-        max((row.retention.audit_us for row in workers), default=0),
+        max(one.finished_us for one in asked), max(one.dead_us for one in asked), max(one.audit_us for one in asked)
     )
 
 

@@ -8,11 +8,15 @@ import pytest
 from celery import VERSION, chord, group
 from starlette.testclient import TestClient
 
+from relet.clock import DAY
 from relet.job.job import options_of
 from relet.operations import chord_summary
+from relet.rules.retention import Retention
+from relet.store.port.values import SessionInfo
 from relet.web.pages.page import ROOT
 from relet.web.pages.timeline import MAX_ITEMS
 from tests.contrib.celery_adapter.deployment import deployed
+from tests.move.office import run_sql
 
 
 def timeline(shop, task_id):
@@ -45,6 +49,18 @@ def canvases(shop):
         add.s(1, 1) | group(add.s(1), add.s(2) | add.s(3)) | total.s() | add.s(1),
         group(add.s(1, 1), add.s(1, 1)) | group(total.s(), total.s()),
     ]
+
+
+def test_links_of_a_canvas_are_kept_as_long_as_a_worker_keeps_its_jobs(shop):
+    bridge = shop.celery.relet_adapter.bridge
+    worker = SessionInfo(bytes(16), "billing", "test", 1, (), (), retention=Retention(90 * DAY))
+    bridge.change(lambda store: store.open_session(worker, DAY))
+    now = bridge.read(lambda store: store.now())
+
+    result = group(shop.tasks.add.s(1, 1), shop.tasks.add.s(2, 2)).delay()
+
+    links = run_sql(shop.relet.url, f"select expires_at from relet.adapter_value where key = 'related-{result.id}'")
+    assert [expires_at > now + 90 * DAY for (expires_at,) in links] == [True, True]
 
 
 @pytest.mark.slow

@@ -17,7 +17,7 @@ from relet.contrib.celery.shared_apps import note_close, share_app, share_in_chi
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
 from relet.introspection.celery import registered_task
 from relet.job.job import NewJob
-from relet.runtime.clock import DAY, SECOND, pause
+from relet.runtime.clock import DAY, FAR_PAST, HOUR, SECOND, pause
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
 from relet.store.db.script import SqlScript
@@ -44,6 +44,8 @@ class Bridge:
     def __init__(self, celery: Any, store: App | str | None) -> None:
         self.celery = celery
         self.store = store
+        self._retention = FAR_PAST, 0
+        """When `keep_finished_us` last asked the store, and the answer."""
         # Airflow, for one, sends each task from a newly forked process, and allows that a second.
         import_engine(store if isinstance(store, str) else os.environ.get("RELET_URL", ""))
 
@@ -188,6 +190,16 @@ class Bridge:
         if (connection := self.blocking_transaction()) is not None:
             return self.app._transaction_writer.write(connection, script)
         return self.change(lambda store: store.write_values(script))
+
+    def keep_finished_us(self) -> int:
+        """Return how long the store keeps finished jobs. Senders call this often, so the answer may be an hour old."""
+        asked_at, keep_us = self._retention
+        now = self.app.clock.steady()
+        if now >= asked_at + HOUR:
+            own_us = self.app.settings.keep_finished_us
+            keep_us = self.read(lambda store: store.longest_retention(own_us)).finished_us
+            self._retention = now, keep_us
+        return keep_us
 
     def get(self, key: str) -> str | None:
         """Return a stored value, or None."""

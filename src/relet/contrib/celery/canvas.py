@@ -53,8 +53,8 @@ def _ids_in_signature(signature: Signature) -> Iterator[object]:
 def index_relatives(bridge: Bridge, jobs: Sequence[NewJob]) -> None:
     """Let jobs be found by their related ids, for about as long as they are kept. A send never fails for that."""
     app = bridge.app
-    script = partial(relate_jobs, jobs, app.settings.keep_finished_us + DAY)
     with suppress(ReletError):
+        script = partial(relate_jobs, jobs, bridge.keep_finished_us() + DAY)
         # On SQLite, a transaction from `app.bind` now holds the write lock.
         if app.url.startswith("sqlite") and app._binding.get() and (tx := app._resolve_transaction(None)) is not None:
             app._transaction_writer.write(tx, script)

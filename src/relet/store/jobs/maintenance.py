@@ -118,9 +118,9 @@ class MaintenanceMethods(StoreMethods):
             for session_id, worker, queues, tasks, kept, *times in rows
         ]
 
-    def longest_retention(self) -> Retention:
-        """Return the longest periods that workers ask for. No process may delete anything younger."""
-        return longest(in_force(self.recorded_retention(), self._read_rows("session_now")[0][0]))
+    def longest_retention(self, own_us: int = 0) -> Retention:
+        """Return the longest periods that workers ask for, each at least `own_us`. No process may delete anything younger."""
+        return longest(in_force(self.recorded_retention(), self._read_rows("session_now")[0][0]), own_us)
 
     def forget_retention(self, session_ids: Sequence[bytes]) -> None:
         """Remove the recorded retention of these workers, unless they are still registered."""
