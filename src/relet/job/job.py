@@ -287,6 +287,11 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     merged_at: int | None = None
     """The time of the last enqueue that has given this job new arguments, unless it came through an outbox."""
 
+    @property
+    def is_adapted(self) -> bool:
+        """Whether the job runs a task of another library, such as Celery. Adapters alone set `reports_end`, on every job."""
+        return self.reports_end
+
     def current_wait(self, claims: int) -> CodeWait | None:
         """Return the job's wait for newer code, if it still lasts after this many claims."""
         wait = self.code_wait

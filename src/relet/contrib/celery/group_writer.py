@@ -112,7 +112,7 @@ class GroupWriter:
         # the span that they have begun in `before_task_publish`.
         if _has_receiver(signals.after_task_publish, job.task) or _has_receiver(signals.task_sent, job.task):
             return False
-        if not job.options.reports_end:  # The unique key of a native task could refuse the whole batch.
+        if not job.options.is_adapted:  # The unique key of a native task could refuse the whole batch.
             return False
         return bool(self._jobs) or is_in_transaction or not self._bridge.writes_in_callers_thread()
 

@@ -94,7 +94,7 @@ class ResultWatcher(local):
     def _erase_copies(self, task_id: str) -> None:
         bridge = self._bridge
         for job in bridge.jobs_of(task_id):
-            if not options_of(job.options).reports_end:  # The job of a native task has the only copy.
+            if not options_of(job.options).is_adapted:  # The job of a native task has the only copy.
                 continue
             if job.state is State.SUCCEEDED:
                 bridge.write(partial(erase_result, job.id))

@@ -62,7 +62,7 @@ def _job_facts(job: JobRow) -> dict[str, Any]:
         "needs": tuple(json.loads(job.needs)) if job.needs else (),
         "attempt": job.attempt,
         "suspicions": job.suspicions,
-        "is_adapted": options.reports_end,
+        "is_adapted": options.is_adapted,
         "max_attempts": options.max_attempts,
         "expires_at": _time_after_enqueue(job, options.bound(options.expires_us, None)) if job.starts == 0 else None,
         "deadline_at": _time_after_enqueue(job, options.bound(options.deadline_us, None)),

@@ -392,7 +392,8 @@ create table relet_idempotency_key (
 ) without rowid, strict;
 create index relet_idempotency_key_job on relet_idempotency_key (job_id);
 
--- The values and locks of adapters, such as the results of another library's tasks.
+-- The values and locks of adapters, such as the results of another library's tasks. Other expiring notes are kept here
+-- too: workers' reports on outboxes and blocked runs, and the links from jobs to the audit entries that corrected them.
 create table relet_adapter_value (
     key text not null,
     field text not null,
