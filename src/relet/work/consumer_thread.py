@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import itemgetter
+from threading import RLock
 from uuid import UUID
 
 from relet.formats.textsafe import describe, stack_of
@@ -16,10 +17,11 @@ from relet.job.job import Claim, Flag
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, pause
+from relet.runtime.clock import DAY, FAR_FUTURE, HOUR, SECOND, Clock, pause
 from relet.runtime.events import Emitter, ignore
 from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
+from relet.store.port.adapters import claims_ahead_key
 from relet.store.port.notifier import Notifier
 from relet.store.port.store import Store
 from relet.store.port.values import TurnResult
@@ -45,6 +47,7 @@ from relet.work.claiming.actions import (
     StartChunks,
     Turn,
 )
+from relet.work.claiming.ahead import ClaimsAhead
 from relet.work.claiming.bisection import Part
 from relet.work.claiming.consumer import Consumer
 from relet.work.claiming.update_buffer import NO_UPDATES, LineKey
@@ -93,6 +96,9 @@ class ConsumerThread:
         self._last_reply_times: tuple[int, int] | None = None
         """When the store last replied to a request to save results and claim jobs, as (monotonic time, store time)."""
         self._unstarted: tuple[Turn, TurnResult, Sequence[Claim]] | None = None
+        self._announced = b"", 0
+        """The session that has last stored that it claims ahead, and the hour in which it did."""
+        self._fill_lock = RLock()
         self._runner = runner
         self._connection = WorkerConnection(open_store, connectivity, emit)
         self._clock = clock
@@ -158,9 +164,18 @@ class ConsumerThread:
 
     # ── Wake-ups, called from any thread for each run ──
     def _on_run_ended(self) -> None:
+        if self.consumer.ahead:
+            self._fill_slots(self.consumer.ahead)
         if self._asleep and (len(self._runner.ended) >= self._wake_after_runs or not self._runner.runs):
             self._asleep = False
             self._wake.set()
+
+    def _fill_slots(self, ahead: ClaimsAhead) -> None:
+        """Start jobs that were claimed ahead. This cannot wait for the consumer's thread, which may be in a turn."""
+        runner = self._runner
+        with self._fill_lock:
+            while len(runner.runs) < self.consumer.config.slots and (claim := ahead.take(self._clock.steady())):
+                runner.start(ahead.session_id, [claim])
 
     def _on_step_record(self) -> None:
         if self._wake_on_record:
@@ -318,6 +333,8 @@ class ConsumerThread:
         started = self._clock.steady()
         try:
             store = self._store()
+            if turn.claims_ahead:
+                self._announce_claims_ahead(store, turn.session_id)
             ends = store.lane_ends(turn.lanes_to_measure) if turn.lanes_to_measure else None
             started = self._clock.steady()
             meanwhile = None if self._unstarted is None else self._start_pending
@@ -326,8 +343,17 @@ class ConsumerThread:
             self._start_pending()
             self._handle_failure(turn, error)
             return
+        if self.consumer.ahead is not None:
+            self.consumer.ahead.record_turn(self._clock.steady() - started)
         took_us = self._clock.steady() - started if answer.walk_us is None else answer.walk_us
         self._handle_reply(turn, answer, took_us, ends)
+
+    def _announce_claims_ahead(self, store: Store, session_id: bytes) -> None:
+        """Store that this session may die with jobs that have not begun. Their next runs read that."""
+        announcement = session_id, self._clock.steady() // HOUR
+        if announcement != self._announced:
+            store.put_value(claims_ahead_key(session_id), "", "", DAY)
+            self._announced = announcement
 
     def _handle_reply(self, turn: Turn, answer: TurnResult, took_us: int, ends: Sequence[int] | None) -> None:
         self._start_pending()
@@ -337,9 +363,11 @@ class ConsumerThread:
         self._unstarted = turn, answer, summary.start
         # Log before the jobs start, so that a job's own output follows the log line about its start.
         self._activity.settled(turn.settles, answer.answers)
-        self._activity.started(summary.start)
+        self._activity.started(answer.claims if turn.claims_ahead else summary.start)
         if len(summary.start) < MIN_OVERLAPPED_CLAIMS:
             self._start_pending()
+        if self.consumer.ahead:
+            self._fill_slots(self.consumer.ahead)
         if turn.updates:
             self._runner.forget_written(turn.updates.lines)
             acknowledge(self._runner.runs, turn.updates.records, answer.recorded)

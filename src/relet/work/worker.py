@@ -38,6 +38,7 @@ from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Store
 from relet.store.port.values import SessionInfo, SessionStats
 from relet.work.burst import Burst, BurstMonitor, BurstParts
+from relet.work.claiming.ahead import ClaimsAhead
 from relet.work.claiming.config import lease_process_config, refuse_too_few_connections, session_info, worker_config
 from relet.work.claiming.consumer import Consumer
 from relet.work.cleanup.libraries import protect_async_engines
@@ -113,6 +114,8 @@ class Worker(WorkerContextManager):
         self._burst = burst
         self.start_room: Callable[[], int] | None = None
         """Returns how many more jobs an adapter could begin soon. The worker claims no more, even with free slots."""
+        self.ahead_limit: Callable[[], int] | None = None
+        """Returns how many jobs may wait for a slot. An adapter sets it only if all tasks may be repeated."""
         self._app = app
         self._stats = WorkerRunStats()
         self._emit = tee(emit, self._stats)
@@ -222,6 +225,8 @@ class Worker(WorkerContextManager):
         )
         if start_room := self.start_room:
             self._consumer_thread.consumer.start_room = lambda: start_room() - self._threads.waiting
+        if self.ahead_limit:
+            self._consumer_thread.consumer.ahead = ClaimsAhead(self.ahead_limit)
         self._heartbeat_thread = HeartbeatThread(
             heartbeat,
             self._session_info,

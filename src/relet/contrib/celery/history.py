@@ -16,7 +16,7 @@ from relet.introspection.celery import backends, states
 from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Ended
 from relet.runtime.clock import DAY
-from relet.store.port.adapters import celery_run_key
+from relet.store.port.adapters import celery_run_key, claims_ahead_key
 from relet.store.port.rows import AttemptRow
 
 BEGINS_WITHIN_SECONDS = 0.1
@@ -100,6 +100,11 @@ def never_began(bridge: Bridge, attempts: Sequence[AttemptRow], now: int) -> boo
     sessions = {_records_starts_key(each.session_id) for each in attempts}
     keys = [*sessions, *(_start_key(each.job_id, each.epoch) for each in attempts)]
     return {key for key, _ in bridge.read(lambda store: store.read_values(keys))} == sessions
+
+
+def has_claimed_ahead(bridge: Bridge, session_id: bytes) -> bool:
+    """Return whether this session has recently held more jobs than it could run."""
+    return bridge.get(claims_ahead_key(session_id)) is not None
 
 
 def _start_key(job_id: bytes, epoch: int) -> str:

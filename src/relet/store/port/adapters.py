@@ -19,6 +19,11 @@ def related_key(external_id: str) -> str:
     return f"related-{external_id}"
 
 
+def claims_ahead_key(session_id: bytes) -> str:
+    """Return the key that a session stores before it claims more jobs than it has slots."""
+    return f"claims-ahead-{session_id.hex()}"
+
+
 def counter_key(key: str) -> str:
     """Return the key of the counter that `count_fields` keeps for a key. Delete the two together."""
     return f"count-of-{key}"

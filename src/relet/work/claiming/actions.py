@@ -51,6 +51,8 @@ class Turn(msgspec.Struct, frozen=True):
 
     When the store rejects a batch of results, the worker retries ever smaller subsets to find the bad result.
     """
+    claims_ahead: bool = False
+    """Whether the request asks for more jobs than there are free slots."""
 
     @property
     def lanes_to_measure(self) -> tuple[Lane, ...]:

@@ -18,8 +18,9 @@ Failed turns are handled as follows:
 - A turn that the store rejects because of its content is split in halves until the bad result is isolated. Only that
   result fails.
 
-A worker can have more claimed jobs than slots in three cases:
+A worker can have more claimed jobs than slots in four cases:
 
+- An adapter lets a few jobs wait for a slot (see `ahead.py`).
 - The jobs of a chunk share one slot (see `chunks.py`).
 - A running job that waits for another job lends its slot to that job (see `slot_lending.py`).
 - A job from a lost reply may be discovered when no slot is free. That job is never started, and is returned to its
@@ -57,6 +58,7 @@ from relet.work.claiming.actions import (
     TurnSummary,
     sort_by_answer,
 )
+from relet.work.claiming.ahead import ClaimsAhead
 from relet.work.claiming.bisection import Bisection
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, WorkerBreakers
 from relet.work.claiming.chunks import Chunks
@@ -92,6 +94,8 @@ class Consumer:
         """True while this worker is the passive member of an active/standby group, and so must not claim jobs."""
         self.start_room: Callable[[], int] = lambda: sys.maxsize
         """Returns how many more jobs could begin soon, where a free slot alone does not ensure that."""
+        self.ahead: ClaimsAhead | None = None
+        """The claimed jobs that wait for a slot, if this worker may claim ahead."""
         self._rng = rng
         self._session_in_doubt = False
         self._ended: deque[Settle] = deque()
@@ -162,6 +166,8 @@ class Consumer:
             self._ended_since = now
         self._ended.extend(settles)
         self._settle_timer.record_ends(settles)
+        if self.ahead is not None:
+            self.ahead.record_ends(settles, now)
 
     def settled_elsewhere(self, key: ClaimKey, ended: Ended) -> None:
         """Stop tracking a job that has already saved its own result, as part of its `ctx.transaction()` block."""
@@ -215,10 +221,17 @@ class Consumer:
     # ── Choosing the next action ──
     def next(self, now: int) -> Action:
         """Return the store call that `ConsumerThread` should make now, or a `Sleep` if there is none."""
+        if self.ahead:
+            self._give_back_if_due(self.ahead, now)
         if now < self._wait_until:
             return Sleep(self._wait_until, FAR_FUTURE)
         action = self._urgent_action(now) or self._next_turn(now) or self._hand_over_if_due(now)
         return action or self._fetch_lanes_if_due(now) or self._sleep(now)
+
+    def _give_back_if_due(self, ahead: ClaimsAhead, now: int) -> None:
+        if self.stopping or ahead.session_id != self.session_id or now >= ahead.overdue_at():
+            self._release(ahead.session_id, ahead.take_back(), now)
+            self.lanes.reset_positions()  # They return to the front, which a resumed scan would miss.
 
     def _urgent_action(self, now: int) -> Action | None:
         """Return a store call that must come before the regular saving of results and claiming of jobs, or None.
@@ -286,14 +299,20 @@ class Consumer:
             return None
         settles = self._take_ended(now)
         self.limits.unblock_for_settles((one.job_id, one.epoch) for one in settles)
-        request, plan = self._claim_request(len(settles) - self.chunks.count_items(settles), room, now)
+        extra = self._room_ahead(now)
+        request, plan = self._claim_request(len(settles) - self.chunks.count_items(settles) + extra, room, now)
         updates = self.updates.take(now - MAX_UPDATE_DELAY_US)
         # There is nothing to save and no queue to claim jobs from, so skip the transaction.
         if request is None and not settles and not updates:
             self.lanes.claim_skipped()
             self.poll_timer.record_claim(0, exhausted=True, now=now)
             return None
-        return Turn(self.session_id, settles, updates, request, plan)
+        return Turn(self.session_id, settles, updates, request, plan, claims_ahead=bool(extra and request))
+
+    def _room_ahead(self, now: int) -> int:
+        if self.ahead is None or self.poll_timer.exhausted or self.limits.has_limited_queues:
+            return 0
+        return self.ahead.room(now)
 
     def _take_ended(self, now: int) -> tuple[Settle, ...]:
         ended = self._ended
@@ -370,6 +389,7 @@ class Consumer:
     def _wake_at(self, now: int) -> int | None:
         retry_at = self._bisection.wake_at()
         times = [retry_at] if retry_at is not None else []
+        times += [self.ahead.overdue_at()] if self.ahead else []
         if self.session_id is not None:
             times += [] if self._unconfirmed.check_at is None else [self._unconfirmed.check_at]
             times += [self.lending.check_at()] if self._lendable_slots() > 0 else []
@@ -417,6 +437,9 @@ class Consumer:
                 self.poll_timer.postpone(now + LINGER_US)
         soonest = min((one.delay_us for one in unsuccessful if one.to is State.SCHEDULED), default=None)
         start = self._accept_claims(turn.session_id, answer.claims, now, may_fill=not self.poll_timer.exhausted)
+        if start and self.ahead is not None and (self.ahead or (turn.claims_ahead and self._free_slots() < 0)):
+            self.ahead.add(turn.session_id, start, now)
+            start = []
         if answer.limited and self.chunks.by_item:
             self.chunks.record_limits(answer, now)
         return TurnSummary(start, refused, unsuccessful, soonest, answer.live)

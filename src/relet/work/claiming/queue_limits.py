@@ -57,6 +57,11 @@ class WorkerLimits:
         self.rate_ends: dict[str, int] = {}
         """When the next job may start (by the store's clock), for each queue that has hit its rate limit."""
 
+    @property
+    def has_limited_queues(self) -> bool:
+        """Whether any of the worker's queues is known to have a concurrency or rate limit."""
+        return bool(self._known)
+
     def blocked_queues(self, now: int) -> Collection[str]:
         """Return the queues to skip when claiming jobs now, because of their concurrency or rate limit."""
         self._last_claim_at = now

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from relet.context import Context
 from relet.contrib.celery.bridge import OUTAGE_WAIT_US, OUTAGES, Bridge
-from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, mark_not_begun, save_last_run
+from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, has_claimed_ahead, mark_not_begun, save_last_run
 from relet.contrib.celery.hosted.delivery import INTERRUPTED, Delivery, Ending, has_own_strategy
 from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
@@ -81,7 +81,10 @@ class HostedRun(Run):
         latest = next((each for each in reversed(self._attempts) if each.outcome != Ended.RELEASE), None)
         if latest is None or latest.outcome != Ended.LOST:  # It has been held back since that death.
             return
-        delay_us = latest.ended_at + hold_back_us(deaths, jitter()) - self._claim.claimed_at
+        # The job may only have waited for a slot at its first death. It has not waited at a later one.
+        first, *_ = [each for each in self._attempts if each.outcome == Ended.LOST][-deaths:]
+        is_excused = deaths > 1 and has_claimed_ahead(self.bridge, first.session_id)
+        delay_us = latest.ended_at + hold_back_us(deaths - is_excused, jitter()) - self._claim.claimed_at
         if delay_us > 0:
             reason = f"{deaths} workers have died while they ran it, so it is held back in case it killed them"
             line = f"{self._task.name}[{self._id}] runs again in {delay_us // SECOND} seconds: {reason}"

@@ -29,6 +29,7 @@ from relet.introspection.celery import (
 )
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
+from relet.work.registry import local_tasks
 from relet.work.system.announcement import announce_worker, on_end_of_grace
 from relet.work.system.fork_safety import at_fork
 from relet.work.worker import Worker
@@ -139,11 +140,23 @@ class ReletStep(bootsteps.StartStopStep):
             return size * consumer.prefetch_multiplier or MAX_PREFETCH
         return size
 
+    def _most_ahead(self, slots: int) -> int:
+        """Return how many jobs may wait for a slot. None may unless Celery's settings allow a repeat of every task."""
+        consumer = self._consumer
+        tasks = consumer.app.tasks
+        if self.gate or self._prefetches or consumer.app.conf.get("worker_disable_prefetch"):
+            return 0
+        if not all(name in tasks and tasks[name].acks_late for name in local_tasks(self._adapter.bridge.app.tasks)):
+            return 0
+        return (slots * consumer.prefetch_multiplier or MAX_PREFETCH) - slots
+
     def _start_worker(self, queues: frozenset[str], slots: int) -> None:
         app = self._adapter.bridge.app
         weights = {name: app.settings.queues.get(name, 1) for name in sorted(queues)}
         worker = app.worker(worker=self._consumer.hostname, slots=slots, queues=weights, emit=self._on_event)
         worker.start_room = self.gate and self.gate.room
+        if ahead := self._most_ahead(slots):
+            worker.ahead_limit = lambda: 0 if self.loop.is_stopping else ahead
         announce_worker(worker.settings.grace_us)
         worker.start()
         self._current = worker
