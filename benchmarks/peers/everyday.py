@@ -47,6 +47,7 @@ SIDES = {
 CELERY_VARIANTS = (
     systems.ADAPTED_CELERY,
     systems.HOSTED_CELERY,
+    systems.LATE_HOSTED_CELERY,
     systems.DURABLE_CELERY,
     systems.CELERY_WITH_RESULTS,
     systems.ADAPTED_CELERY_WITH_RESULTS,
@@ -56,6 +57,7 @@ HEADLINES = (
     systems.RELET,
     systems.PGQUEUER,
     systems.HOSTED_CELERY,
+    systems.LATE_HOSTED_CELERY,
     systems.CELERY,
     systems.DRAMATIQ,
 )

@@ -43,6 +43,7 @@ HOSTED_CELERY = replace(
     consumer=("celery", "-A", "hosted_celery", "worker"),
     variables=(("CELERY_LOADER", "relet.contrib.celery:Loader"), ("RELET_URL", "{url}")),
 )
+LATE_HOSTED_CELERY = _variant(HOSTED_CELERY, "Celery's own worker on Relet with `acks_late`", "hosted_celery_late")
 HOSTED_CELERY_WITH_RESULTS = _variant(
     HOSTED_CELERY, "Celery's own worker on Relet with results, PostgreSQL", "hosted_celery_results"
 )

@@ -185,6 +185,13 @@ ROWS = {
         )
         for count in (2, 16)
     },
+    "backlog-late": Row(
+        "rate of a backlog with `acks_late` under `celery worker -c 2`, against Celery on Redis with its defaults",
+        "jobs/s",
+        partial(_backlog, jobs_per_second=800),
+        Side(systems.with_children(systems.LATE_HOSTED_CELERY, 2)),
+        Side(systems.with_children(systems.CELERY, 2)),
+    ),
     "group-send": Row(
         "rate of sending a Celery group, against Celery on Redis",
         "jobs/s",

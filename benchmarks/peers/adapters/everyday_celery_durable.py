@@ -4,4 +4,5 @@ from everyday_celery import app, producer, run
 
 __all__ = ["app", "producer", "run"]
 
-app.conf.task_acks_late = True
+for task in app.tasks.values():  # The tasks have already read the setting `task_acks_late`.
+    task.acks_late = True
