@@ -31,6 +31,7 @@ import mmap
 import multiprocessing
 import os
 import random
+import signal
 import statistics
 import struct
 import sys
@@ -263,6 +264,7 @@ def orders(produce: Callable[[Command], None], count: str, rate: str, seconds: s
     all_ready = context.Barrier(int(count) + 1, timeout=60)
 
     async def place_orders(producer: Producer, seed: int) -> None:
+        signal.alarm(int(float(seconds)) + 90)  # If the parent is killed at the barrier, its timeout may never fire.
         rng = random.Random(seed)
         times = [await _timed_order(producer)]
         all_ready.wait()
