@@ -27,7 +27,7 @@ from relet.app.admin.dead import DeadConditions
 from relet.app.admin.jobs import JobConditions
 from relet.app.chains import Chain, Group
 from relet.app.tasks.options import CallOptions, TaskOptions
-from relet.app.tasks.routine_options import RoutineOptions
+from relet.app.tasks.routine import RoutineOptions
 from relet.context.context import Lease
 from relet.testing import Harness
 from relet.work.worker import Worker

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, cast
 
 from docs.generators.markdown import cell, page, table
-from relet.cli.admin.flags import add_dead_filter, add_job_filter
+from relet.cli.admin.selection import add_dead_filter, add_job_filter
 from relet.cli.arguments import HELP
 from relet.cli.exits import Exit
 from relet.cli.program import build

@@ -24,7 +24,7 @@ from relet.app.tasks.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record
 
 SUBJECTS = {
-    "Job records": ("jobs", "dead", "flows", "timeline"),
+    "Job records": ("jobs", "dead", "flows"),
     "Queue and schedule records": ("queues", "limits", "breakers", "costs", "schedules"),
     "Monitoring records": ("status", "health", "workers", "slots", "cluster", "alerts"),
 }

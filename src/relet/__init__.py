@@ -24,19 +24,19 @@ if TYPE_CHECKING:
     from relet.app.batch import Batch
     from relet.app.chains import chain, group
     from relet.app.handles import Job
-    from relet.app.tasks.enqueue_hooks import Enqueue
     from relet.app.tasks.flow import AsyncFlow, Flow
+    from relet.app.tasks.hooks import Enqueue
     from relet.app.tasks.inbound import Received
     from relet.app.tasks.limit import Limit
-    from relet.app.tasks.routine_class import Routine
+    from relet.app.tasks.routine import Routine
     from relet.app.tasks.task import Call, Task
     from relet.context import Context, current
     from relet.context.run_info import Fire
     from relet.errors import JobCancelled, JobFailed, StepFailed
     from relet.job.outcome import BreakerOpen, Cancel, Reject, RetryLater, Snooze
-    from relet.job.retry import Retry
+    from relet.job.settlement import Retry
     from relet.job.state import State
-    from relet.rules.costs.prices import Price
+    from relet.rules.costs.costs import Price
     from relet.rules.limits.breaker import Breaker
     from relet.runtime.version import __version__ as __version__
 
@@ -81,19 +81,19 @@ _MODULE_BY_NAME = {
     "Call": "relet.app.tasks.task",
     "Cancel": "relet.job.outcome",
     "Context": "relet.context.context",
-    "Enqueue": "relet.app.tasks.enqueue_hooks",
+    "Enqueue": "relet.app.tasks.hooks",
     "Fire": "relet.context.run_info",
     "Flow": "relet.app.tasks.flow",
     "Job": "relet.app.handles",
     "JobCancelled": "relet.errors",
     "JobFailed": "relet.errors",
     "Limit": "relet.app.tasks.limit",
-    "Price": "relet.rules.costs.prices",
+    "Price": "relet.rules.costs.costs",
     "Received": "relet.app.tasks.inbound",
     "Reject": "relet.job.outcome",
-    "Retry": "relet.job.retry",
+    "Retry": "relet.job.settlement",
     "RetryLater": "relet.job.outcome",
-    "Routine": "relet.app.tasks.routine_class",
+    "Routine": "relet.app.tasks.routine",
     "Snooze": "relet.job.outcome",
     "State": "relet.job.state",
     "StepFailed": "relet.errors",

@@ -13,7 +13,7 @@ from relet import App
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
 from relet.job.job import NewJob, Options
 from relet.runtime.clock import MS, SECOND, pause
-from relet.store.connections import commit_queue, group_commit, lender
+from relet.store.connections import commit_queue, lender
 from relet.store.shared import PendingEnqueue
 from tests.support.proxy import FRONTEND, PostgresProxy
 
@@ -61,7 +61,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 def test_other_calls_pass_many_blocked_duplicates(
     migrated_pg_url: str, threads: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, caller: str, key: str
 ) -> None:
-    monkeypatch.setattr(group_commit, "LOCK_TIMEOUT_US", 60 * SECOND)
+    monkeypatch.setattr(commit_queue, "LOCK_TIMEOUT_US", 60 * SECOND)
     app = App(migrated_pg_url)
 
     @app.task(name="reindex")
@@ -91,7 +91,7 @@ def test_other_calls_pass_many_blocked_duplicates(
 def test_duplicates_that_time_out_do_not_fail_the_rest_of_their_group(
     migrated_pg_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(group_commit, "LOCK_TIMEOUT_US", MS)
+    monkeypatch.setattr(commit_queue, "LOCK_TIMEOUT_US", MS)
     monkeypatch.setattr(commit_queue, "BLOCKED_ROUND_US", MS)
     with App(migrated_pg_url) as app, psycopg.connect(migrated_pg_url) as importer:
         app.enqueue_by_name("t", {}, unique="held", tx=importer)

@@ -18,7 +18,7 @@ from relet.errors import PayloadError, Refused, SettingsError, UsageError
 from relet.operations import bulk_actions
 from relet.operations.visitor import Role, Visitor
 from relet.settings import Settings
-from relet.store.db.keyring import Keyring
+from relet.store.db.cipher import Keyring
 from relet.web.decryption import DecryptionGuard
 from relet.web.site import make_site
 from tests.support.receiver import Receiver, status
@@ -296,7 +296,7 @@ def test_task_with_searchable_encrypted_arguments_can_run_as_a_flow_step(app: Ap
 
 @both_engines
 def test_decrypted_response_cached_for_an_operator_is_not_served_to_a_viewer(app: App, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("relet.web.response_cache.MIN_TTL_US", 100 * SECOND)
+    monkeypatch.setattr("relet.web.request_pool.MIN_TTL_US", 100 * SECOND)
     app.enqueue_many([app.tasks["fail"].call(PLAINTEXT) for _ in range(2)])
     with app.worker():
         until(lambda: any(breaker.state == "open" for breaker in app.breakers.list()), 60)
@@ -311,6 +311,6 @@ def test_error_says_how_to_fix_an_openssl_that_lacks_the_required_cipher(monkeyp
     def unsupported(key: bytes) -> None:
         raise UnsupportedAlgorithm("AES-GCM-SIV is not supported by this version of OpenSSL")
 
-    monkeypatch.setattr("relet.store.db.keyring.AESGCMSIV", unsupported)
+    monkeypatch.setattr("relet.store.db.cipher.AESGCMSIV", unsupported)
     with pytest.raises(SettingsError, match=r"lacks the cipher AES-GCM-SIV.*--only-binary"):
         Keyring(["A" * 43])

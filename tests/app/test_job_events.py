@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 
 from relet import App, Context, Flow, Job, Reject
-from relet.app.watch import LOG_PAGE, JobEvent
+from relet.app.handles import LOG_PAGE, JobEvent
 from relet.testing import Harness, relet_test
 
 

@@ -17,7 +17,7 @@ from relet import App
 from relet.clock import Ids
 from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUnavailable, Unconfirmed, UniqueConflict
 from relet.job.job import NewJob, Options
-from relet.store.connections import group_commit as shared_module
+from relet.store.connections import commit_queue as shared_module
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued

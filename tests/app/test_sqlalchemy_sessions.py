@@ -22,7 +22,7 @@ from relet import App
 from relet.app.handles import Job
 from relet.errors import JobFailed
 from relet.testing import relet_test
-from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
+from relet.work.cleanup.sqlalchemy import SessionTracker
 
 
 class Base(DeclarativeBase): ...

@@ -16,7 +16,7 @@ from sqlalchemy.orm import DeclarativeBase, Session
 
 from relet import App, Task
 from relet.errors import UsageError
-from relet.store.external_tx.identity import IDENTITY_SQL
+from relet.store.external_tx.connection import IDENTITY_SQL
 from tests.app.test_transactions_postgres import driver_url
 
 

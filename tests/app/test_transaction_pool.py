@@ -10,7 +10,7 @@ import pytest
 from psycopg.rows import dict_row
 
 from relet import App
-from relet.store.connections.connection_pool import MAX_IDLE
+from relet.store.connections.lender import MAX_IDLE
 
 STATE = """
 select pg_backend_pid(), current_user, current_setting('search_path'), to_regclass('pg_temp.scratch'),

@@ -13,7 +13,7 @@ VIEW = re.compile(r"\.(keys|values|items)\(\)$")
 ONE_THREAD = (
     "supervise/",
     "work/claiming/",
-    "work/flows/again.py",
+    "work/flows/methods.py",
     "work/flows/check.py",
 )
 """The code whose collections only one thread uses."""

@@ -16,7 +16,7 @@ from relet.maintain.outbox import KEEP_RECEIPTS_US, PAGE, RESCAN_US
 from relet.runtime.clock import HOUR, MINUTE, SECOND, ManualClock
 from relet.settings import Settings
 from relet.store.port.flows import NewEvent
-from relet.store.port.outbox import OutboxEntry
+from relet.store.port.inbox import OutboxEntry
 from relet.store.postgres.open import migrate_postgres
 from relet.work.burst import Burst
 from tests.atomic.orms import ORMS, SqlalchemyShop

@@ -11,7 +11,7 @@ from sqlalchemy.event.attr import _ListenerCollection
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from relet.contrib.sqlalchemy import Database, failover
+from relet.contrib.sqlalchemy import Database, engines
 from relet.errors import ReletError
 from tests.atomic.orms import METADATA, with_driver
 
@@ -134,7 +134,7 @@ def test_task_fails_if_its_execution_options_cannot_be_reset(app, t, engine, mon
 
 
 def test_missing_ping_only_loses_the_limit_on_waits(app, t, pg_url, monkeypatch, caplog):
-    monkeypatch.setattr(failover._LIMITED_WAITS, "_fits", None)
+    monkeypatch.setattr(engines._LIMITED_WAITS, "_fits", None)
     for cls in (DefaultDialect, Dialect):
         monkeypatch.delattr(cls, "do_ping")
     engine = create_engine(with_driver(pg_url), poolclass=NullPool)

@@ -10,7 +10,7 @@ from sqlalchemy import event, make_url
 from relet import Context, Retry
 from relet.clock import SECOND
 from relet.contrib.django.atomic import database as django_database
-from relet.contrib.sqlalchemy import failover
+from relet.contrib.sqlalchemy import engines
 from relet.work import relay_thread
 from tests.atomic.orms import AsyncShop, DjangoShop, ScopedShop, SqlalchemyShop
 from tests.support.proxy import PostgresProxy
@@ -165,7 +165,7 @@ def test_atomic_job_does_not_wait_for_a_listener_on_a_lost_server(app, t, pg_url
 
 
 def test_atomic_job_is_postponed_if_a_new_connection_gets_no_answer(orm, app, t, pg_url, monkeypatch):
-    for module in (django_database, failover):
+    for module in (django_database, engines):
         monkeypatch.setattr(module, "CONNECT_TIMEOUT_S", 2)  # libpq accepts no less.
     with PostgresProxy(pg_url) as proxy, closing(orm(app, proxy.url)) as shop:
         job = declare_pay(shop).enqueue()

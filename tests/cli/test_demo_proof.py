@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from relet.cli.demo.proof import ExpectedResults, Submitted, prove
+from relet.cli.demo.scenario import ExpectedResults, Submitted, prove
 from tests.cli.conftest import SampleStore
 
 NO_FAULTS = {"late_writes_refused": 0, "processes_killed": 0, "processes_paused": 0, "seconds_to_rerun": None}

@@ -7,11 +7,10 @@ import os
 
 import pytest
 
-from relet.cli.output import Output
-from relet.cli.table import PLAIN, Column, Style, format_table
+from relet.cli.output import PLAIN, Column, Output, Style, format_table
 from relet.formats.moment import from_at
 from relet.records.formatting import ago
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from tests.cli.conftest import Cli, SampleStore
 
 COLUMNS = [

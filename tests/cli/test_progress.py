@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from relet.cli import progress
-from relet.operations import pages
+from relet.cli import host
+from relet.operations import python
 from tests.cli.conftest import Cli, SampleStore
 
 
@@ -13,7 +13,7 @@ from tests.cli.conftest import Cli, SampleStore
 def test_progress_goes_to_stderr_only_if_that_is_a_terminal(
     cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch, terminal: bool
 ):
-    monkeypatch.setattr(progress, "INTERVAL_US", 0)
+    monkeypatch.setattr(host, "INTERVAL_US", 0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
     shop.add(3)
     listed = cli("jobs", "ls", "--json", "--url", shop.url)
@@ -23,6 +23,6 @@ def test_progress_goes_to_stderr_only_if_that_is_a_terminal(
 
 
 def test_list_continues_beyond_its_first_page(cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(pages, "PAGE_SIZE", 2)
+    monkeypatch.setattr(python, "PAGE_SIZE", 2)
     shop.add(5)
     assert len(cli("jobs", "ls", "--url", shop.url).rows) == 5

@@ -24,8 +24,7 @@ from relet.errors import UsageError
 from relet.operations.doctor.engine import ALEMBIC_CHECK
 from relet.operations.doctor.examine import has_fixable_warning
 from relet.operations.doctor.findings import warning
-from relet.store.db.migrate import newest
-from relet.store.db.tables import table_names
+from relet.store.db.tables import newest, table_names
 from relet.store.postgres.open import migrate_postgres
 from tests.cli.conftest import Cli, cli  # noqa: F401  fixture
 from tests.contrib.programs import Folder

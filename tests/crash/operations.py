@@ -12,8 +12,7 @@ import psycopg
 from relet.errors import StoreUnavailable
 from relet.job.job import Claim, NewJob, Options
 from relet.job.outcome import Ended
-from relet.job.retry import Retry
-from relet.job.settlement import Policy, SettleAnswer
+from relet.job.settlement import Policy, Retry, SettleAnswer
 from relet.rules.limits.limits import BLOCK
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine, SessionStats

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relet.store.db.keyring import keyring_of
+from relet.store.db.cipher import keyring_of
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.waiting import until

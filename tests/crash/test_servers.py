@@ -22,7 +22,7 @@ import pytest
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.job.job import NewJob
 from relet.job.state import State
-from relet.store.connections import group_commit
+from relet.store.connections import commit_queue
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.postgres import connection as pg_connection
@@ -73,7 +73,7 @@ def test_enqueue_creates_only_one_job_when_it_retries_after_the_database_reply_i
 def test_retrying_an_enqueue_after_a_lost_reply_does_not_duplicate_the_job(
     pg_harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(group_commit, "RETRY_DELAYS_US", (10_000, 20_000))
+    monkeypatch.setattr(commit_queue, "RETRY_DELAYS_US", (10_000, 20_000))
     job = NewJob(IDS.job(), tasks.add.name, args='{"a":1,"b":2}')
     with PostgresProxy(pg_harness.url) as proxy, through(pg_harness, proxy.url):
         tasks.add.enqueue(1, 1)

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relet.formats.redacted_error import RedactedError, redact_traceback
+from relet.formats.redact import RedactedError, redact_traceback
 from relet.rules.monitoring.cause import group_by_cause
 
 SECRET = "emases-nepo"

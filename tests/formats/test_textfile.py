@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.cli.processes.up_files import _import_programs
+from relet.cli.processes.up import _import_programs
 from relet.errors import UsageError
 from relet.formats.textfile import decode_text_file
 from relet.settings import Settings

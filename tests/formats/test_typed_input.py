@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.errors import UsageError
 from relet.formats.duration import to_us
-from relet.formats.moment import time_text
-from relet.formats.typed_time import parse_time, with_time_zone
+from relet.formats.moment import parse_time, time_text, with_time_zone
 from relet.records.formatting import clock, short_time, to_epoch_us
 from relet.rules.costs import budget
 from relet.rules.limits.limits import format_rates, parse_rates

@@ -3,7 +3,7 @@
 from decimal import Decimal
 from inspect import signature
 
-from relet.cli.admin.argument_file import read_rows
+from relet.cli.admin.enqueue_file import read_rows
 from relet.runtime.events import ignore
 from tests.fuzz.mutations import fuzz
 

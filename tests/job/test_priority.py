@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.job.priority import CRITICAL, HIGH, HIGHEST, LOW, LOWEST, NORMAL, Priority, priority_name, to_priority
+from relet.job.job import CRITICAL, HIGH, HIGHEST, LOW, LOWEST, NORMAL, Priority, priority_name, to_priority
 
 
 @pytest.mark.parametrize(

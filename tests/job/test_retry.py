@@ -11,7 +11,7 @@ from relet.clock import MS, SECOND, Rng
 from relet.errors import DefinitionError, UsageError
 from relet.job.error_matching import verdict_in
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
-from relet.job.retry import Retry
+from relet.job.settlement import Retry
 from relet.rules.limits.breaker import Breaker
 
 MINUTE = 60 * SECOND

@@ -15,8 +15,7 @@ import pytest
 
 from relet.clock import SECOND, ManualClock
 from relet.logs import get_logger
-from relet.logs.events import BURST, FULL_TRACEBACK_EVERY_US, EventLogger
-from relet.logs.messages import MESSAGES
+from relet.logs.events import BURST, FULL_TRACEBACK_EVERY_US, MESSAGES, EventLogger
 from relet.logs.output import set_up
 from relet.runtime.events import Emitter, silent, tee
 

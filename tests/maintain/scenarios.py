@@ -12,7 +12,7 @@ from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
 from relet.job.lateness import StartLimits
 from relet.job.settlement import SettleAnswer
-from relet.maintain import admin, due_times, flows, inbox, late_jobs, notifications, retention, schedules, tasks
+from relet.maintain import admin, due_times, flows, inbox, late_jobs, notifications, schedules, tasks
 from relet.maintain.metrics import WriteMetrics
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import JobQuery
@@ -298,35 +298,33 @@ def muted_dead_letter(rig: Rig) -> Case:
     return Case(tasks.ResolveMuted(), job(job_ids[1]), "dead where resolved = 0")
 
 
-@scenario(retention.Prune)
+@scenario(tasks.Prune)
 def old_job(rig: Rig) -> Case:
     job_ids = finish(rig, 3)
     Worker(rig.store).leave()
     rig.refuse("delete", "job", "id", job_ids[1])
     rig.advance(10 * DAY)
-    return Case(retention.Prune(DAY, DAY), job(job_ids[1]), lambda: rig.count("job") + rig.count("session"))
+    return Case(tasks.Prune(DAY, DAY), job(job_ids[1]), lambda: rig.count("job") + rig.count("session"))
 
 
-@scenario(retention.Prune)
+@scenario(tasks.Prune)
 def old_session(rig: Rig) -> Case:
     finish(rig, 3)
     worker = Worker(rig.store)
     worker.leave()
     rig.refuse("delete", "session", "id", worker.id)
     rig.advance(10 * DAY)
-    return Case(retention.Prune(DAY, DAY), ["old sessions"], lambda: rig.count("job") + rig.count("session"))
+    return Case(tasks.Prune(DAY, DAY), ["old sessions"], lambda: rig.count("job") + rig.count("session"))
 
 
-@scenario(retention.PruneAccessRecords)
+@scenario(tasks.PruneAccessRecords)
 def old_audit_entry(rig: Rig) -> Case:
     entry = bytes(15) + b"\1"
     rig.store.begin_audit(entry, "ann", "admin", "api", "x", "y", "{}", "")
     rig.store.begin_once("ann", "key", "request", entry)
     rig.refuse("delete", "audit", "id", entry)
     rig.advance(30 * DAY)
-    return Case(
-        retention.PruneAccessRecords(DAY), ["old audit entries"], lambda: rig.count("audit") + rig.count("once")
-    )
+    return Case(tasks.PruneAccessRecords(DAY), ["old audit entries"], lambda: rig.count("audit") + rig.count("once"))
 
 
 @scenario(tasks.EnforceMaxBacklog)

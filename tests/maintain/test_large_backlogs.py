@@ -6,7 +6,7 @@ import pytest
 
 from relet import App, Flow, Limit
 from relet.clock import DAY, HOUR, MINUTE, Ids
-from relet.maintain import admin, flows, retention, schedules, tasks
+from relet.maintain import admin, flows, schedules, tasks
 from relet.maintain.tasks import MaintenanceTask
 from relet.testing import Harness
 from tests.maintain.rig import Rig
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("t")
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (admin, flows, retention, schedules, tasks):
+    for module in (admin, flows, tasks, schedules, tasks):
         monkeypatch.setattr(module, "BATCH", 2)
     monkeypatch.setattr(tasks, "MAX_BATCHES", 2)
 
@@ -46,7 +46,7 @@ def test_all_expired_jobs_are_pruned(app: App, t: Harness, rig: Rig):
     t.advance("2h")
     charges(app, "recent")
     t.run_until_idle()
-    catch_up(rig, retention.Prune(HOUR, HOUR))
+    catch_up(rig, tasks.Prune(HOUR, HOUR))
     assert (states(app, "old"), states(app, "recent")) == ([], ["succeeded"])
 
 
@@ -59,7 +59,7 @@ def test_unused_limit_keys_are_pruned_although_no_job_has_expired(app: App, t: H
     t.run_until_idle()
     t.advance("2h")
     assert rig.count("gate") == 7
-    catch_up(rig, retention.Prune(DAY, DAY))
+    catch_up(rig, tasks.Prune(DAY, DAY))
     assert (rig.count("gate"), rig.count("job")) == (0, 7)
 
 
@@ -79,7 +79,7 @@ def test_all_expired_audit_entries_are_pruned(app: App, t: Harness, rig: Rig):
     t.advance("2d")
     app.queues["a"].resume()
     assert len(app.audit()) == 6
-    catch_up(rig, retention.PruneAccessRecords(DAY))
+    catch_up(rig, tasks.PruneAccessRecords(DAY))
     assert [entry.act for entry in app.audit()] == ["queues.resume"]
 
 

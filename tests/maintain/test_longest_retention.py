@@ -5,7 +5,8 @@ import pytest
 from relet import App
 from relet.clock import DAY, HOUR, MINUTE
 from relet.errors import NotFound, Refused
-from relet.maintain import admin, flows, notifications, retention
+from relet.maintain import admin, flows, notifications
+from relet.maintain.tasks import Prune, PruneAccessRecords
 from relet.rules.retention import Retention, WorkerRetention, in_force
 from relet.runtime.clock import id_at
 from relet.store.port.values import SessionInfo
@@ -31,7 +32,7 @@ def stop(rig: Rig, session_id: bytes) -> None:
 
 
 def prune(rig: Rig, keep_us: int = WEEK) -> None:
-    task = retention.Prune(keep_us, keep_us)
+    task = Prune(keep_us, keep_us)
     assert any(task.run(rig.store) is None for _ in range(50))
 
 
@@ -116,7 +117,7 @@ def test_remembered_period_never_shortens_retention(rig: Rig):
 @pytest.mark.parametrize(
     ("task", "method", "asked"),
     [
-        (lambda: retention.Prune(DAY, DAY), "prune", (10 * DAY, 20 * DAY)),
+        (lambda: Prune(DAY, DAY), "prune", (10 * DAY, 20 * DAY)),
         (lambda: flows.SweepFlows(DAY), "has_old_events", (10 * DAY,)),
         (lambda: admin.PruneAdminRecords(DAY), "prune_admin", (10 * DAY,)),
         (lambda: notifications.PruneDeliveries(DAY), "prune_deliveries", (10 * DAY,)),
@@ -135,7 +136,7 @@ def test_audit_entries_stay_for_the_longest_period(rig: Rig, monkeypatch):
     start(rig, Retention(audit_us=30 * DAY), "billing")
     cutoffs = []
     monkeypatch.setattr(rig.store, "prune_access", lambda before, *_: cutoffs.append(before) or 0)
-    retention.PruneAccessRecords(DAY).run(rig.store)
+    PruneAccessRecords(DAY).run(rig.store)
     assert cutoffs[0] <= id_at(rig.store.now() - 30 * DAY)
 
 

@@ -15,15 +15,15 @@ from relet.maintain.pending_check import (
     WATCHERS,
     PendingCheck,
 )
-from relet.maintain.retention import Prune
 from relet.maintain.runner import MaintenanceRunner
+from relet.maintain.tasks import Prune
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity
 from relet.store.open import open_store
 from relet.store.port.metrics import PendingStats
 from relet.store.port.pending_work import PendingWork
-from relet.work.claiming.poll_timer import FIRST_POLL_US, FIRST_POLL_WITH_NOTIFIER_US, PollTimer
+from relet.work.claiming.timers import FIRST_POLL_US, FIRST_POLL_WITH_NOTIFIER_US, PollTimer
 from tests.store.helpers import Worker, put_new
 
 

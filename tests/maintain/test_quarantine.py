@@ -13,7 +13,7 @@ from relet.maintain.admin import AdvanceBulk
 from relet.maintain.runner import MAX_TASK_RETRY_US
 from relet.operations.bulk_steps import STEP_SIZE, step_any
 from relet.rules.limits.limits import QueueRule
-from relet.store.cluster.leases import LeaseWatch
+from relet.store.cluster.store import LeaseWatch
 from relet.store.db.quarantine import MAX_RETRY_US, REPORTS_PER_MINUTE, SEARCH_US, Quarantine
 from relet.store.port.isolation import Isolation, Selection
 from relet.store.port.store import Store

@@ -12,9 +12,8 @@ from relet.job.job import NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
-from relet.maintain.retention import Prune
 from relet.maintain.schedules import FireSchedules
-from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Reclaim, ReclaimLocal, StoreContact
+from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Prune, Reclaim, ReclaimLocal, StoreContact
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import MS, SECOND, Ids, ManualClock

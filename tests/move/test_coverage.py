@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 
 from relet.store.db.tables import table_names
+from relet.store.move.database import COPIED, COUNTERS, NOT_COPIED, OWNER_COLUMNS
 from relet.store.move.postgres import DERIVED_SEQUENCES, SUSPENDED_TRIGGERS
 from relet.store.move.protocol import open_database
-from relet.store.move.tables import COPIED, COUNTERS, NOT_COPIED, OWNER_COLUMNS
 from tests.move.conftest import NewStore
 from tests.move.office import CACHED_COLUMNS, run_sql
 

@@ -171,8 +171,8 @@ RACES = ("tests/store/interleavings",)
 GATES = ("tests/store/contract/test_keyed_limits.py", "tests/rules/limits/test_keyed_limits.py")
 
 LIMITS = (
-    Mutant("relet.rules.limits.keyed_limits", "and self.slots < limit", "and self.slots <= limit", suites=GATES),
-    Mutant("relet.rules.limits.keyed_limits", "first = self.head is None and", "first = True or", suites=GATES),
+    Mutant("relet.rules.limits.limits", "and self.slots < limit", "and self.slots <= limit", suites=GATES),
+    Mutant("relet.rules.limits.limits", "first = self.head is None and", "first = True or", suites=GATES),
     Mutant("relet.store.limits.keyed_limits", "now if at is None else at", "0 if at is None else at", suites=GATES),
     Mutant("gate_wake", "update relet.gate set next_at = relet.now_us()", "update relet.gate set next_at = next_at"),
     Mutant(

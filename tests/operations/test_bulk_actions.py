@@ -11,7 +11,7 @@ from relet.clock import HOUR, SECOND, ManualClock, SystemClock
 from relet.errors import Refused, UsageError
 from relet.job.job import NewJob
 from relet.maintain.admin import AdvanceBulk
-from relet.operations import bulk_actions, bulk_steps, scan
+from relet.operations import bulk_actions, bulk_steps, matching
 from relet.operations.python import run_operation
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
@@ -108,7 +108,7 @@ def test_failed_since_filter_still_finds_a_failed_job_after_it_is_requeued(tmp_p
 def test_filtering_by_argument_value_finds_jobs_regardless_of_how_their_json_is_formatted(
     app: App, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(scan, "SCAN_WINDOW", 2)
+    monkeypatch.setattr(matching, "SCAN_WINDOW", 2)
     spelt = ('{"customer":"M\\u00fc_%"}', '{"customer": "Mü_%"}', '{"customer":"Müxy"}', '{"n":1e2}', '{"n":[1, 2]}')
     with app._shared_store.use() as store:
         store.enqueue([NewJob(app.ids.job(), "charge", args=args) for args in spelt])

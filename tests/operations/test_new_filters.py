@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import pytest
 
-from relet.cli.admin.flags import job_filter_values
+from relet.cli.admin.selection import job_filter_values
 from relet.errors import UsageError
 from relet.operations.bulk import require_selection
 from relet.operations.matching import JobQuery

@@ -6,7 +6,7 @@ import pytest
 
 from relet import App, Flow
 from relet.formats.moment import from_at
-from relet.operations import batches, flows, jobs, lines, scan, webhooks
+from relet.operations import batches, flows, jobs, lines, matching, webhooks
 from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation
 from relet.testing import Harness
@@ -53,7 +53,7 @@ def test_job_listing_that_times_out_reports_how_far_back_it_searched(
     app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(jobs, "SCAN_TIME_LIMIT_US", -1)
-    monkeypatch.setattr(scan, "SCAN_WINDOW", 2)
+    monkeypatch.setattr(matching, "SCAN_WINDOW", 2)
     charges(app, "acme")
     t.advance("1h")
     charges(app, "other", 4)

@@ -12,7 +12,7 @@ from starlette.testclient import TestClient
 from relet import App
 from relet.cli import main
 from relet.errors import NotFound, UsageError
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop

@@ -14,7 +14,7 @@ from relet.clock import ManualClock
 from relet.errors import UsageError
 from relet.job.job import NewJob
 from relet.job.state import State
-from relet.operations import bulk, dead, jobs, scan, stored_names
+from relet.operations import bulk, dead, jobs, matching
 from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import convert_input, perform
@@ -51,8 +51,8 @@ QUERIES: list[dict[str, Any]] = [
 
 @pytest.fixture
 def app(shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
-    monkeypatch.setattr(scan, "SCAN_WINDOW", WINDOW)
-    monkeypatch.setattr(scan, "PAGE_SIZE", 2)
+    monkeypatch.setattr(matching, "SCAN_WINDOW", WINDOW)
+    monkeypatch.setattr(matching, "PAGE_SIZE", 2)
     with make_shop(shared_url) as app:
         yield app
 
@@ -121,7 +121,7 @@ def spans(app: App, monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def test_deleting_a_rare_task_by_its_short_name_reads_each_job_once_and_in_windows(
     app: App, spans: list[int], monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(stored_names, "SCAN_WINDOW", WINDOW)
+    monkeypatch.setattr("relet.operations.perform.SCAN_WINDOW", WINDOW)
     app.task(name="shop.nightly")(lambda: None).enqueue()
     charges(app, "acme", 40)
     work_off(app)
@@ -190,7 +190,7 @@ def test_count_of_dead_letters_stops_at_its_cap(app: App):
     charges(app, "acme", 3 * WINDOW, "declined")
     work_off(app)
     with app._shared_store.use() as store:
-        assert [scan.count_dead(store, DeadFilter(), cap) for cap in (10, 100)] == [10, 3 * WINDOW]
+        assert [matching.count_dead(store, DeadFilter(), cap) for cap in (10, 100)] == [10, 3 * WINDOW]
 
 
 def test_list_of_flows_finds_a_rare_task_in_an_older_window(app: App):

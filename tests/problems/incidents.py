@@ -25,8 +25,8 @@ from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.rules.webhooks import webhook
 from relet.runtime.events import silent
 from relet.settings import Settings
+from relet.store.port.inbox import Obstacle, OutboxStall
 from relet.store.port.metrics import PendingStats
-from relet.store.port.outbox import Obstacle, OutboxStall
 from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait
 from relet.store.port.values import BreakerReport, SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker

@@ -7,9 +7,7 @@ import pytest
 
 from relet.clock import DAY, MINUTE, SECOND, SystemClock
 from relet.maintain.alert_round import HOLD_US, AlertRound
-from relet.rules.monitoring.alert_destination import Destination
-from relet.rules.monitoring.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState, Destination, Severity
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.pending_work import PendingWork

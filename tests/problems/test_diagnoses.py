@@ -11,8 +11,7 @@ from relet.maintain.notifications import CreateWebhookDeliveries
 from relet.maintain.schedules import FireSchedules
 from relet.operations import budgets
 from relet.operations.doctor.examine import read_doctor_input
-from relet.operations.doctor.flows import check_flows
-from relet.operations.doctor.tasks import check_waiting
+from relet.operations.doctor.tasks import check_flows, check_waiting
 from relet.operations.problems.kinds import Kind
 from relet.operations.python import run_operation
 from relet.rules.monitoring.health import HealthTally, Rules

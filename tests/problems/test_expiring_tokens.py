@@ -3,7 +3,7 @@
 from relet.clock import DAY, HOUR
 from relet.operations.tokens import hash_of, make_token
 from relet.operations.visitor import Role
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from tests.problems.incidents import Shop
 
 

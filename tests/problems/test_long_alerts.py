@@ -1,6 +1,6 @@
 """An alert with a very long text still fits the limits of the service that receives it."""
 
-from relet.outbound.alert_messages import Source, chat_message
+from relet.outbound.alerts import Source, chat_message
 from relet.rules.monitoring.alerts import Alert
 
 DISCORD_LIMIT = 2_000

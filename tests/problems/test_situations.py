@@ -16,8 +16,7 @@ from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import NotFound, UsageError
 from relet.job.job import NewJob
 from relet.maintain.store_alerts import StoreWatch
-from relet.operations.doctor.examine import read_doctor_input
-from relet.operations.doctor.problems import check_problems
+from relet.operations.doctor.examine import check_problems, read_doctor_input
 from relet.operations.problems.failure_groups import MAX_CAUSES_PER_TASK
 from relet.rules.monitoring.health import HealthTally, Rules
 from relet.runtime.events import silent

@@ -6,8 +6,8 @@ from smtplib import SMTPAuthenticationError
 
 import pytest
 
-from relet.outbound.smtp import send_email
-from relet.rules.monitoring.alert_destination import PLAIN_SMTP, SMTP_PORTS
+from relet.outbound.alerts import send_email
+from relet.rules.monitoring.alerts import PLAIN_SMTP, SMTP_PORTS
 from tests.problems.services import mail_server, self_signed
 
 

@@ -8,7 +8,7 @@ from relet.app.tasks.hooks import Around
 from relet.app.tasks.options import TaskSpec
 from relet.clock import MS, SECOND
 from relet.job.outcome import BreakerOpen, Ended, Outcome, Snooze
-from relet.job.retry import Retry
+from relet.job.settlement import Retry
 from relet.work.runs.run import Run
 
 if TYPE_CHECKING:

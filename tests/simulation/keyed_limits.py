@@ -6,8 +6,7 @@ from typing import NamedTuple
 
 from relet.clock import MS, SECOND, Ids
 from relet.job.job import NewJob, Options
-from relet.rules.limits.keyed_limits import LimitRequest, weight
-from relet.rules.limits.limits import QueueRule, parse_rates
+from relet.rules.limits.limits import LimitRequest, QueueRule, parse_rates, weight
 from tests.simulation.executor import TASK, kinds
 from tests.simulation.world import World
 

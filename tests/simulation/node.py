@@ -20,9 +20,9 @@ from relet.work.claiming.config import WorkerConfig, session_info
 from relet.work.claiming.consumer import Consumer
 from relet.work.connection import classify_error
 from relet.work.heartbeat import Heartbeat, HeartbeatStep
-from relet.work.lease_expiry import LeaseExpiry
 from relet.work.runs.run import Run, RunStop
 from relet.work.runs.runner import Executors, Runner, SettledElsewhere
+from relet.work.watchdog import LeaseExpiry
 from tests.simulation.checker import InvariantChecker
 from tests.simulation.executor import SimTask, SimulatedExecutor
 from tests.simulation.network import Network, ObservedStore

@@ -12,7 +12,7 @@ from functools import cache
 import pytest
 
 from relet.clock import MS, SECOND
-from relet.work.claiming.settle_timer import SettleTimer
+from relet.work.claiming.timers import SettleTimer
 from tests.simulation.keyed_limits import Start, most_within
 from tests.simulation.planted import STORES, WORKERS
 from tests.simulation.scenario import Make
@@ -46,7 +46,7 @@ def test_simulation_passes_when_workers_save_job_results_in_delayed_batches(monk
     usual_log = simulate_once(1).log
     # Simulated workers get no notifications, so their outcomes would otherwise never linger.
     monkeypatch.setattr(SettleTimer, "expects_job", True)
-    monkeypatch.setattr("relet.work.claiming.settle_timer._has_no_dependants", lambda _settle: True)
+    monkeypatch.setattr("relet.work.claiming.timers._has_no_dependants", lambda _settle: True)
 
     results = [simulate(seed) for seed in range(1, 1 + 5 * SCALE)]
 

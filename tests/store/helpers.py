@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from relet.clock import SECOND, Ids
 from relet.job.job import Claim, NewJob, Options
 from relet.job.outcome import Ended, Outcome
-from relet.job.retry import Retry
-from relet.job.settlement import Policy, Settle, SettleAnswer, settle
+from relet.job.settlement import Policy, Retry, Settle, SettleAnswer, settle
 from relet.store.port.store import Store
 from relet.store.port.values import (
     ClaimRequest,

@@ -17,10 +17,9 @@ from apsw import Connection
 from relet.clock import Clock, ManualClock
 from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.cluster.folder import HealthyTimes, NodeState
-from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued, WriterTicket
 from relet.store.cluster.replica import Replica
-from relet.store.cluster.store import ClusterStore
+from relet.store.cluster.store import ClusterStore, LeaseWatch
 from relet.store.cluster.writer import Writer
 from relet.store.sqlite.driver import ApswDriver
 from relet.store.sqlite.tx import SqliteTx

@@ -5,7 +5,7 @@ from threading import Event, get_ident
 
 import pytest
 
-from relet.store.connections.blocking_calls import begin_in_own_thread
+from relet.store.connections.caller import begin_in_own_thread
 from tests.support.waiting import WAIT_SECONDS
 
 

@@ -15,10 +15,10 @@ from relet.runtime.clock import jitter
 from relet.settings import Settings
 from relet.settings.table import BY_NAME
 from relet.supervise.config import KEYS, longest_stop_us, programs
-from relet.supervise.lifecycle import ProcessState
 from relet.supervise.pm2_import import Imported, toml
 from relet.supervise.program import Program, ProgramKind
-from relet.work.supervised.protocol import Phase, Report
+from relet.supervise.slot import ProcessState
+from relet.work.supervised.client import Phase, Report
 
 RELET = (sys.executable, "-m", "relet")
 

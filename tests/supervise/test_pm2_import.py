@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.supervise import js_literal
+from relet.supervise import pm2_import
 from relet.supervise.config import programs
 from relet.supervise.pm2_import import Imported, from_ecosystem, from_procfile, toml
 from tests.cli.conftest import Cli, cli
@@ -93,7 +93,7 @@ values = st.recursive(
 @pytest.mark.slow
 @given(values)
 def test_javascript_literal_parser_reads_any_json_value(value: object) -> None:
-    assert js_literal.read(f"module.exports = {json.dumps(value)};") == value
+    assert pm2_import.read_js_literal(f"module.exports = {json.dumps(value)};") == value
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_long_leading_comments_do_not_hang_parser() -> None:
     rule = "/" * 5_000
     with pytest.raises(UsageError, match="line 3 is code"):
         from_ecosystem(f"{rule}\n{rule}\nconst a = 1")
-    assert js_literal.read(f"{'// x' * 50}\n'use strict';\n/* {rule} */ module.exports = [1]") == [1]
+    assert pm2_import.read_js_literal(f"{'// x' * 50}\n'use strict';\n/* {rule} */ module.exports = [1]") == [1]
 
 
 def test_procfile_import_follows_heroku_and_foreman_conventions() -> None:

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.clock import MINUTE, MS, SECOND
-from relet.supervise.lifecycle import (
+from relet.supervise.program import Restarts
+from relet.supervise.slot import (
     BACKOFF_JITTER,
     HEALTHY_US,
     MAX_BACKOFF_US,
@@ -18,7 +19,6 @@ from relet.supervise.lifecycle import (
     RestartAt,
     RestartDecision,
 )
-from relet.supervise.program import Restarts
 
 EXACT = Random(0)
 EXACT.uniform = lambda a, b: (a + b) / 2  # type: ignore[method-assign]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from relet.supervise.rolling import RollingReload
+from relet.supervise.fleet import RollingReload
 
 
 def begun(rolling: RollingReload) -> Iterator[str]:

@@ -13,7 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from msgspec.structs import replace
 
 from relet.clock import MINUTE, SECOND
-from relet.supervise.lifecycle import (
+from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
+from relet.supervise.slot import (
     DUMP_TIMEOUT_US,
     Action,
     EmitEvent,
@@ -22,11 +23,11 @@ from relet.supervise.lifecycle import (
     Replaced,
     SendOrder,
     Signal,
+    Slot,
+    SlotState,
     StopCommand,
 )
-from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
-from relet.supervise.slot import Slot, SlotState
-from relet.work.supervised.protocol import Drain, Phase, Report, StopWorker
+from relet.work.supervised.client import Drain, Phase, Report, StopWorker
 
 WORKER = Program(
     "mail", ProgramKind.WORKER, ("relet", "worker"), kill_timeout_us=10 * SECOND, listen_timeout_us=5 * SECOND

@@ -6,7 +6,7 @@ from typing import Any
 
 from relet.clock import ManualClock
 from relet.store.open import open_store
-from relet.store.sqlite.memory import template_database
+from relet.store.sqlite.migrate import template_database
 
 BEGINNING = 1_700_000_000_000_000
 """The time at which the manual clocks of tests start."""

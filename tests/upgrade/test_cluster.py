@@ -8,15 +8,15 @@ from uuid import UUID
 
 import pytest
 
-from relet.store.cluster.advice import Advice
 from relet.store.cluster.config import NODES
-from relet.store.cluster.etcd_versions import stored_versions
+from relet.store.cluster.etcd_process import stored_versions
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import FORMAT, PART_BYTES
 from relet.store.cluster.maintenance import migrate
+from relet.store.cluster.node_status import Advice
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.open import local_connection
-from relet.store.db.migrate import newest
+from relet.store.db.tables import newest
 from tests.store.cluster.helpers import (
     advice,
     are_equal,

@@ -14,7 +14,7 @@ from uuid import UUID
 import pytest
 
 from relet.job.state import State
-from relet.store.db.migrate import newest
+from relet.store.db.tables import newest
 from relet.store.open import open_store
 from relet.store.schema import read_schema_state
 from tests.support.waiting import until

@@ -12,7 +12,7 @@ import pytest
 from apsw.shell import Shell
 
 from relet import App
-from relet.store.db.migrate import newest
+from relet.store.db.tables import newest
 from relet.store.schema import bring_up_to_date, read_schema_state
 from tests.app.work import work_off
 from tests.upgrade.bank import PAYMENTS, Bank

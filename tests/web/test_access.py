@@ -17,8 +17,7 @@ from relet.operations.tokens import IssuedToken, make_link
 from relet.operations.visitor import Role, Visitor
 from relet.store.relational.store import RelationalStore
 from relet.web import serve
-from relet.web.auth import COOKIE, CSRF_HEADER
-from relet.web.login_throttle import LoginThrottle
+from relet.web.auth import COOKIE, CSRF_HEADER, LoginThrottle
 from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.web.conftest import ROOT

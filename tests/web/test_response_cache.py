@@ -4,7 +4,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 
 from relet.clock import MS, SECOND, ManualClock
-from relet.web.response_cache import MAX_ENTRIES, MAX_TTL_US, MIN_TTL_US, TTL_FACTOR, ResponseCache
+from relet.web.request_pool import MAX_ENTRIES, MAX_TTL_US, MIN_TTL_US, TTL_FACTOR, ResponseCache
 
 
 def answered(value: object) -> Callable[[], Future[object]]:

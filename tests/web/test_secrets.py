@@ -9,7 +9,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Context
 from relet.operations.registry import OPERATIONS
-from relet.web.pages import full_text
+from relet.web.pages import job
 from relet.web.pages.routes import ALL_PAGES
 from tests.app.work import work_off
 
@@ -75,7 +75,7 @@ def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient
     paths += [
         f"/admin/workers{_filled(one.path, names.get(PLURALS.get(one.name, f'{one.name}s')))}" for one in ALL_PAGES
     ]
-    paths += [f"/admin/workers{_filled(path, names['jobs'])}" for path, _ in full_text.TEXTS]
+    paths += [f"/admin/workers{_filled(path, names['jobs'])}" for path, _ in job.TEXTS]
     paths += ["/metrics", "/health", "/worker/stats", "/distributed/stats", "/api/admin/workers/health"]
     paths += ["/api/admin/dead-letter-queue", f"/jobs/{names['dead']}", "/api/v1/jobs/search?text=login"]
     answers: dict[str, Any] = {path: open_site.get(path) for path in paths}

@@ -5,9 +5,8 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.errors import Refused, UsageError
-from relet.web.proxy import ProxyMiddleware, parse_root_path
+from relet.web.proxy import ProxyMiddleware, parse_root_path, parse_sign_on
 from relet.web.serve import server_options
-from relet.web.sign_on import parse_sign_on
 from relet.web.site import make_site
 from tests.web.test_behind_proxy import PAGES, WHOAMI
 

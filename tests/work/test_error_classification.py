@@ -15,7 +15,7 @@ from relet.errors import (
     StoreUnavailable,
     Unstorable,
 )
-from relet.store.postgres.failures import translate
+from relet.store.postgres.connection import translate
 from relet.work.claiming.actions import Failure
 from relet.work.connection import classify_error
 

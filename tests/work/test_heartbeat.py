@@ -7,7 +7,7 @@ from relet.clock import SECOND
 from relet.store.port.values import RunControl, SessionStatus
 from relet.work.claiming.config import WorkerConfig
 from relet.work.heartbeat import Heartbeat, HeartbeatPlan, HeartbeatStep
-from relet.work.lease_expiry import LeaseExpiry
+from relet.work.watchdog import LeaseExpiry
 
 KEY = (b"j" * 16, 1)
 OTHER = (b"k" * 16, 1)

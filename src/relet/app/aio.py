@@ -19,8 +19,7 @@ from typing import NamedTuple, TypeVar, get_args
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
 from relet.runtime.threads import ThreadPoolExecutor
-from relet.store.connections.blocking_calls import run_for_caller, run_in_own_thread
-from relet.store.connections.caller import caller_id
+from relet.store.connections.caller import caller_id, run_for_caller, run_in_own_thread
 from relet.store.connections.current import in_transaction
 from relet.store.db.call_timer import AWAITED_SINCE, CallKind, steady
 

@@ -22,15 +22,18 @@ from relet.app.tasks.declare import import_path
 from relet.app.tasks.hooks import mockable
 from relet.app.tasks.inbound import InboundHook, Received, inbound_hook_factory
 from relet.app.tasks.options import TaskOptions, check_option_names
-from relet.app.tasks.routine_class import (
+from relet.app.tasks.routine import (
     Routine,
     RoutineDecorator,
+    RoutineOptions,
+    build_routine_definition,
     is_routine_class,
     routine_function_of,
     routine_name_of,
     routine_options_of,
+    task_options,
+    with_default_zone,
 )
-from relet.app.tasks.routine_options import RoutineOptions, build_routine_definition, task_options, with_default_zone
 from relet.app.tasks.task import AnyTask, Call, Task
 from relet.app.wasm.declare import WasmMixin
 from relet.errors import DefinitionError, UsageError

@@ -28,8 +28,7 @@ from relet.formats.duration import Duration
 from relet.formats.ids import as_uuid
 from relet.job.job import After, NewBatch, ParentEnd
 from relet.operations import batches
-from relet.operations.pages import paginate
-from relet.operations.python import iterate_items, run_operation
+from relet.operations.python import iterate_items, paginate, run_operation
 from relet.records.jobs import BatchInfo
 
 _CALLBACK_TRIGGERS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}

@@ -18,7 +18,7 @@ from typing import Any, Self, TypeVar, cast
 from relet.app.connect import ConnectionMixin
 from relet.errors import UsageError
 from relet.introspection.frames import is_called_by_pooled_generator
-from relet.store.connections.blocking_calls import begin_in_own_thread, end_in_own_thread
+from relet.store.connections.caller import begin_in_own_thread, end_in_own_thread
 from relet.store.connections.current import using_connection
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.call_timer import start_timer

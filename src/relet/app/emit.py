@@ -7,7 +7,7 @@ from uuid import UUID
 from relet.app.enqueue import EnqueueMixin
 from relet.codec import encode_event
 from relet.formats.textsafe import storable_text
-from relet.job.idempotency import key_digest
+from relet.job.keys import key_digest
 from relet.job.steps import checked_name
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.django import run_in_orm_thread

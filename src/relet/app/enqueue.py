@@ -14,30 +14,33 @@ from itertools import takewhile
 from typing import Any, TypeVar, Unpack
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_transaction
 from relet.app.connect import StoreOverrideMixin
 from relet.app.handles import Job, decode_stored_result
 from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
 from relet.app.outbox import despite_relay
-from relet.app.successors import after_running_job
 from relet.app.tasks.atomic import warn_if_after_commit
 from relet.app.tasks.declare import TaskMixin
-from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
+from relet.app.tasks.hooks import run_enqueue_hooks
 from relet.app.tasks.options import CallOptions, check_option_names
 from relet.app.tasks.run_now import DetachedRun, Trial, run_detached
-from relet.app.tasks.task import Call
+from relet.app.tasks.task import AnyTask, Call
 from relet.app.under_test import is_test_running
+from relet.codec import stored_arguments
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.introspection.frames import caller_stacklevel
 from relet.job.dependencies import parents_of
-from relet.job.job import After, NewBatch, NewJob
+from relet.job.job import After, NewBatch, NewJob, options_of
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
+from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import ApplicationDatabase, atomic_transaction
 from relet.store.external_tx.django import (
     OrmConnections,
@@ -50,7 +53,7 @@ from relet.store.external_tx.django import (
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.outbox import OutboxTransactions
 from relet.store.external_tx.transactions import Transactions, kind_of
-from relet.store.port.dependencies import ParentRow
+from relet.store.port.rows import ParentRow
 from relet.store.port.values import Enqueued
 
 R = TypeVar("R")
@@ -578,3 +581,49 @@ def _common_transaction(calls: Sequence[Call[Any]], tx: object | None) -> object
             "Pass the transaction to use: enqueue_many(…, tx=…)."
         )
     return next(iter(distinct.values()), None)
+
+
+# Handle two risks of calling `task.enqueue` inside a job.
+#
+# - The job may be lost. If a task with a unique key enqueues its own next page, the new job looks like a duplicate of
+#   the running one.
+# - In a flow, the job may be enqueued twice, because a flow reruns its code each time it resumes.
+
+
+def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> Sequence[NewJob]:
+    """Let a running job enqueue its own task again with the same unique key. Return the jobs to enqueue.
+
+    Normally the new job would be dropped as a duplicate of the running one. If it has different arguments, this
+    function sets its option `rerun`, so that it runs after the running job has ended.
+
+    This function also logs a warning if a flow enqueues outside `flow.step`, because that enqueue is repeated whenever
+    the flow resumes.
+    """
+    run = RUNNING.get(None)
+    if run is not None and run.between_steps is not None and jobs:
+        run.between_steps.warn_once(
+            f"This flow enqueues {jobs[0].task} outside a step, so it enqueues another job each time it resumes. To "
+            "enqueue the job once, write flow.start(task.call(…))."
+        )
+    if run is None or all(job.options.unique is None for job in jobs):
+        return jobs
+    running_args = {
+        (claim.task, key): claim.args
+        for claim in run.running_claims
+        if (key := options_of(claim.options).unique) is not None
+    }
+    return [
+        replace(job, rerun=True)
+        if job.options.unique is not None
+        and (args := running_args.get((job.task, job.options.unique))) is not None
+        and _differ(tasks.get(job.task), job.args, args)
+        else job
+        for job in jobs
+    ]
+
+
+def _differ(task: AnyTask | None, args: str, other_args: str) -> bool:
+    """Compare encoded arguments, regardless of their order and of whether a plain default is spelled out."""
+    parameters = () if task is None else task._codec.signature.parameters.values()
+    defaults = {parameter.name: parameter.default for parameter in parameters}
+    return defaults | stored_arguments(args) != defaults | stored_arguments(other_args)

@@ -22,7 +22,7 @@ from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags, positive_int
 from relet.errors import StoreUnavailable
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from relet.runtime.cluster_file import FILE, TABLE
 from relet.runtime.threads import Thread
 from relet.runtime.version import __version__

@@ -9,12 +9,11 @@ from collections.abc import Iterator
 
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, format_table
 from relet.cli.parser import Parser
-from relet.cli.table import Column, format_table
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth, node_statistics, role_text
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from relet.store.node_status import has_nodes
 
 CANNOT_WRITE = 1

@@ -12,17 +12,16 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from relet.cli.exits import CommandError
 from relet.cli.output import Output
-from relet.cli.progress import ScanProgress
 from relet.cli.target import open_target_store, resolve_settings, store_is_configured
 from relet.formats.duration import to_us
-from relet.formats.typed_time import is_now
+from relet.formats.moment import is_now
 from relet.operations.operation import AuditDetails, Host, Invocation, Operation
-from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
+from relet.operations.python import ListPage, paginate
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
 from relet.records.formatting import parse_future_time, time_ahead
-from relet.runtime.clock import Clock, Ids, SystemClock
+from relet.runtime.clock import SECOND, Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
 from relet.runtime.platform.host import node_name
 from relet.settings import Settings
@@ -267,3 +266,30 @@ class CommandHost(ExitStack):
 def current_user() -> str:
     """Return "user@host" for the current user, as recorded in the audit log."""
     return f"{user_name()}@{node_name()}".encode("ascii", "replace").decode()
+
+
+# Show how far a long search or bulk change has come.
+
+
+INTERVAL_US = 2 * SECOND
+
+
+class ScanProgress:
+    """A callback that prints its totals on stderr every two seconds, if that is a terminal."""
+
+    def __init__(self, out: Output, clock: Clock) -> None:
+        self._out = out
+        self._clock = clock
+        self._printed_at = clock.steady()
+        self._searched = 0
+        self._changed = 0
+
+    def __call__(self, searched: int, changed: int) -> None:
+        self._searched += searched
+        self._changed += changed
+        now = self._clock.steady()
+        if now - self._printed_at >= INTERVAL_US and self._out.stderr.isatty():
+            self._printed_at = now
+            totals = {"searched": self._searched, "changed": self._changed}
+            parts = [f"{verb} {count:,} jobs" for verb, count in totals.items() if count]
+            self._out.info(f"{', '.join(parts) or 'searching'} so far")

@@ -96,7 +96,7 @@ def _print_uncaught(_kind: type[BaseException], error: BaseException, _traceback
 
     If a worker fails to start, Python's default traceback could otherwise put secrets into its log.
     """
-    from relet.formats.redacted_error import print_redacted
+    from relet.formats.redact import print_redacted
 
     print_redacted(error)
 

@@ -18,8 +18,9 @@ import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from copy import copy
+from datetime import timedelta
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, NoReturn, Union, cast, get_args, get_origin
 
 import msgspec
@@ -27,9 +28,15 @@ from msgspec import UNSET, Struct
 
 from relet.codec import trailer
 from relet.codec.by_name import encode_by_name
-from relet.codec.bytes_mismatch import ANY_VALUE, find_bytes_mismatch
 from relet.codec.details import BYTES_AS_TEXT, Details, changes_values, collect, has_bytes, restore
-from relet.codec.numbers import find_rounded_integer, with_quoted_decimals
+from relet.codec.mismatches import (
+    ANY_VALUE,
+    find_bytes_mismatch,
+    find_ignored_fields,
+    find_rounded_integer,
+    fingerprint_of,
+    with_quoted_decimals,
+)
 from relet.codec.parameters import (
     CallPlan,
     adapted_fields,
@@ -44,6 +51,7 @@ from relet.codec.payload import (
     DUMP_MODES,
     MAX_BYTES,
     NOTHING_WRITTEN,
+    decode_exactly,
     encode,
     encode_hook,
     json_form,
@@ -64,11 +72,10 @@ from relet.codec.type_hints import (
     required_checks,
     with_int64_bounds,
 )
-from relet.codec.unknown_fields import find_ignored_fields, fingerprint_of
-from relet.codec.written_number import decode_exactly
-from relet.errors import DefinitionError, PayloadError
+from relet.errors import DefinitionError, PayloadError, UsageError
 from relet.formats.envelope import PREFIX, require_decrypted
 from relet.formats.hidden_argument import native_arguments
+from relet.formats.textsafe import shown
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
@@ -578,3 +585,35 @@ def _path_and_problem(error: BaseException) -> tuple[str, str]:
         ):
             flaw += f'; write it like "{example}"'
     return path.rstrip("`").removeprefix("."), flaw[:1].lower() + flaw[1:]
+
+
+# Decode a published value or a checkpoint as the type that its reader names.
+
+
+def value_decoder(hint: Any, subject: str, example: str) -> Callable[[str], Any]:
+    """Return a function that decodes stored JSON as the type `hint`, or raises a PayloadError that names `subject`.
+
+    Raises UsageError, which shows the call `example`, if `hint` is not a type that JSON can hold.
+    """
+    if type(hint) in (str, int, float, timedelta, list, dict):
+        raise UsageError(f"{shown(hint)} is given as the type of {subject}, but it is not a type. Write {example}.")
+    try:
+        codec = (_cached_codec if _is_hashable(hint) else _codec)(hint).describing(subject)
+    except DefinitionError as error:
+        raise UsageError(f"JSON cannot hold {shown(hint)}, which is given as the type of {subject}.") from error
+    return lambda text: codec.decode_result(require_decrypted(text, subject[:1].upper() + subject[1:]))
+
+
+def _codec(hint: Any) -> Codec:
+    return Codec.for_result(hint, task="read")
+
+
+_cached_codec = lru_cache(256)(_codec)
+
+
+def _is_hashable(hint: object) -> bool:
+    try:
+        hash(hint)
+    except TypeError:
+        return False
+    return True

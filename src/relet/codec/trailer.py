@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 
 from relet.codec.details import Carrier, Details
-from relet.codec.written_number import decode_exactly, decode_object_exactly
+from relet.codec.payload import decode_exactly, decode_object_exactly
 
 END = "\t"
 """Marks the end of the metadata, such as time zone names, that Relet encodes as whitespace after a JSON text."""

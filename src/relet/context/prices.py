@@ -18,7 +18,7 @@ from relet.errors import UsageError
 from relet.formats.moment import from_at
 from relet.formats.textsafe import shown
 from relet.integrations import Integration
-from relet.rules.costs.prices import Price, Priced, Tokens, find_price
+from relet.rules.costs.costs import Price, Priced, Tokens, find_price
 
 
 class Prices(MutableMapping[str, Price]):

@@ -15,7 +15,7 @@ from relet.context.prices import Prices
 from relet.errors import NotFound
 from relet.formats.moment import from_at
 from relet.job.job import Fired
-from relet.rules.limits.keyed_limits import LimitRequest
+from relet.rules.limits.limits import LimitRequest
 
 
 @dataclass(frozen=True, slots=True)

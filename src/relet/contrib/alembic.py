@@ -19,10 +19,9 @@ from alembic import context
 from sqlalchemy import Connection, MetaData, inspect, text
 
 from relet.errors import UsageError
-from relet.store.db.migrate import newest
 from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_postgres, for_sqlite, load
-from relet.store.db.tables import SQLITE_PREFIX, VERSION_TABLE, table_names
+from relet.store.db.tables import SQLITE_PREFIX, VERSION_TABLE, newest, table_names
 
 __all__ = ["include_name"]
 

@@ -22,16 +22,14 @@ from opentelemetry.metrics import Histogram, Meter, MeterProvider
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from relet.app.tasks.enqueue_hooks import Enqueue, run_enqueue_hooks
-from relet.app.tasks.hooks import Hook
+from relet.app.tasks.hooks import Enqueue, Hook, run_enqueue_hooks
 from relet.context import Context, current  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.context.tracing import Tracing
 from relet.errors import Verdict  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
-from relet.formats.redacted_error import RedactedError
+from relet.formats.redact import RedactedError
 from relet.job.error_matching import verdict_in
-from relet.job.job import NewJob, Options  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
+from relet.job.job import DELAYED, NewJob, Options, decode_trace  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.job.steps import StepRow
-from relet.job.trace import DELAYED, decode_trace
 from relet.runtime.clock import ticks
 from relet.runtime.version import __version__
 

@@ -28,18 +28,17 @@ import sentry_sdk
 from sentry_sdk.integrations import logging as sentry_logging
 
 from relet.app import App
-from relet.app.tasks.enqueue_hooks import Enqueue
+from relet.app.tasks.hooks import Enqueue
 from relet.context import Context
-from relet.contrib import sentry_spans
 from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.redact import redact_value
-from relet.job.error_matching import causes, leaf_errors
+from relet.job.error_matching import causes, leaf_errors, verdict_in
+from relet.job.job import decode_trace
 from relet.job.steps import StepRow
 from relet.job.stored_texts import SENTRY_NOTE
 from relet.records import DeadJob
-from relet.records.output import redact_data, to_output
-from relet.records.record import decode_object
+from relet.records.record import decode_object, redact_data, to_output
 from relet.rules.monitoring.cause import cause_key
 from relet.store.connections.current import RUNNING
 from relet.work.executors.log_relay import RelayedRecord
@@ -81,8 +80,8 @@ class _SentryHooks:
             return
         first, *others = enqueue.jobs
         name = f"{first.task} and {len(others):,} more" if others else first.task
-        with sentry_spans.child_span("queue.publish", name, {"messaging.destination.name": first.queue}):
-            enqueue.trace.update(sentry_spans.outgoing_fields())
+        with child_span("queue.publish", name, {"messaging.destination.name": first.queue}):
+            enqueue.trace.update(outgoing_fields())
             yield
 
     def around_run(self, ctx: Context) -> Generator[None]:
@@ -94,7 +93,7 @@ class _SentryHooks:
             if _sends_arguments(self._app) and (claim := getattr(RUNNING.get(), "claim", None)):
                 scope.set_context("relet", {"arguments": redact_data(decode_object(visible_arguments(claim.args)))})
             try:
-                with sentry_spans.run_span(ctx):
+                with run_span(ctx):
                     try:
                         yield
                     except BaseException as error:
@@ -107,7 +106,7 @@ class _SentryHooks:
 
     @contextmanager
     def around_step(self, ctx: Context, row: StepRow) -> Generator[None]:
-        with sentry_spans.child_span("function", row.name, {"relet.step": row.label}):
+        with child_span("function", row.name, {"relet.step": row.label}):
             try:
                 yield
             except Exception as error:
@@ -268,3 +267,85 @@ def _filter_log_events(app: App) -> None:
         ignore = getattr(sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger)
         ignore("django.tasks")
         ignore("django_tasks")
+
+
+# Start Sentry spans and pass a Sentry trace through a job, with either version 2 or version 3 of the SDK.
+
+
+_TRACE = "sentry-trace"
+_BAGGAGE = "sentry-baggage"
+"""The key under which Sentry's `baggage` header is stored with a job. The key "baggage" is taken by OpenTelemetry."""
+_ORIGIN = "auto.queue.relet"
+_HAS_TRANSACTIONS = sentry_sdk.VERSION.startswith("2.")
+
+_sdk: Any = sentry_sdk  # The signatures of the tracing functions depend on the installed version.
+
+
+def outgoing_fields() -> dict[str, str]:
+    """Return the fields to store with a job, so that its runs continue the current trace."""
+    fields = {_TRACE: sentry_sdk.get_traceparent(), _BAGGAGE: sentry_sdk.get_baggage()}
+    return {name: value for name, value in fields.items() if value}
+
+
+@contextmanager
+def run_span(ctx: Context) -> Generator[None]:
+    """Trace a run as part of the trace that enqueued its job, or else in a new trace."""
+    stored = decode_trace(ctx.trace)
+    incoming = {"sentry-trace": stored[_TRACE], "baggage": stored.get(_BAGGAGE, "")} if _TRACE in stored else {}
+    attributes = {
+        "messaging.system": "relet",
+        "messaging.destination.name": ctx.queue,
+        "messaging.message.id": str(ctx.job_id),
+        "messaging.message.retry.count": ctx.attempt - 1,
+    }
+    # Start a new trace, or all jobs that were enqueued without one would share the worker thread's trace.
+    for scope in (sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope()):
+        scope.set_new_propagation_context()
+    if _HAS_TRANSACTIONS:
+        transaction = _sdk.continue_trace(incoming, op="queue.process", name=ctx.task, source="task", origin=_ORIGIN)
+        span = _with_data(_sdk.start_transaction(transaction), attributes)
+    else:
+        if incoming:
+            _sdk.continue_trace(incoming)
+        fields = {"sentry.op": "queue.process", "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
+        span = _sdk.start_span(name=ctx.task, attributes=attributes | fields, parent_span=None)
+    with _entered(span, ctx):
+        yield
+
+
+@contextmanager
+def child_span(op: str, name: str, attributes: Mapping[str, str]) -> Generator[None]:
+    """Trace the block as a child of the current span. Do nothing if there is no current span."""
+    if sentry_sdk.get_current_span() is None:
+        yield
+        return
+    if _HAS_TRANSACTIONS:
+        span = _with_data(_sdk.start_span(op=op, name=name, origin=_ORIGIN), attributes)
+    else:
+        span = _sdk.start_span(name=name, attributes={**attributes, "sentry.op": op, "sentry.origin": _ORIGIN})
+    with _entered(span):
+        yield
+
+
+def _with_data(span: Any, attributes: Mapping[str, object]) -> Any:
+    for name, value in attributes.items():
+        span.set_data(name, value)
+    return span
+
+
+@contextmanager
+def _entered(span: Any, ctx: Context | None = None) -> Generator[None]:
+    """Make this Sentry span current within the block.
+
+    Control-flow exceptions such as `Snooze` mark the span as failed only if they make the job fail permanently.
+    """
+    verdict: BaseException | None = None
+    with span:
+        try:
+            yield
+        except BaseException as error:
+            if verdict_in(error) is None or (ctx is not None and ctx.is_final(error)):
+                raise
+            verdict = error
+    if verdict is not None:
+        raise verdict

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 
 from relet.errors import UsageError
 from relet.formats.duration import Duration, to_us
@@ -107,3 +108,114 @@ def http_date(text: str) -> datetime | str:
 
 
 _ADVICE = "Use datetime.now(UTC), or when.astimezone() for a time in this host's time zone."
+
+
+# Parse a point in time as a person types it, which includes every form in which Relet prints one.
+#
+# Examples are "2h", "in 2 hours", "5m ago", "18:00", "tomorrow 9am", "Mon 06:00", "2030-12-31 18:00:00 CET" and ISO
+# 8601. A time without a zone is in this host's time zone. This module does no I/O.
+
+
+_NOW = ("now", "just now")
+_DAYS_FROM_TODAY = {"yesterday": -1, "today": 0, "tomorrow": 1}
+_WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+_WEEKDAY_NUMBERS = {spelling: n for n, name in enumerate(_WEEKDAYS) for spelling in (name, name[:3])}
+_DAY = "|".join((r"\d{4}-\d\d-\d\d", *_DAYS_FROM_TODAY, *_WEEKDAY_NUMBERS))
+_CALENDAR_TIME = (
+    rf"(?ai)(?P<day>{_DAY})?"
+    r"(?:(?:^|T|,? )(?:at )?(?P<hour>\d\d?)(?=:| ?[ap]m\b)(?P<rest>:\d\d(?::\d\d(?:\.\d+)?)?)?(?: ?(?P<half>[ap])m)?"
+    r"(?: ?(?P<offset>Z|UTC|GMT|[+-]\d\d(?::?\d\d)?)| (?P<abbreviation>(?-i:[A-Z][A-Za-z]{1,3}[TKBA])))?)?"
+    r"(?: (?P<zone>UTC|[a-z]+/[\w/+-]+|\([\w/+-]+\)))?"
+)
+"""The pattern for a day, a time of day, or both. It is compiled on first use, because most commands read no time."""
+
+
+def is_now(text: str | float) -> bool:
+    """Return whether the text names the present moment."""
+    return isinstance(text, str) and text.strip().lower() in _NOW
+
+
+def parse_time(text: str | float, now: int, *, future: bool) -> int | None:
+    """Return the time in microseconds since the epoch, or None if the text is not a time.
+
+    `future` resolves ambiguous input. If it is true, "2h" is two hours from now and "18:00" is the next 18:00.
+    Otherwise they are two hours ago and the last 18:00.
+    """
+    with suppress(UsageError, ValueError, OverflowError, OSError):
+        if not isinstance(text, str):
+            return now + (1 if future else -1) * to_us(text, name="time")
+        text = " ".join(text.split())
+        moment = _calendar_time(text, from_at(now), future=future) or iso_date(http_date(text))
+        if isinstance(moment, datetime):
+            return to_at(moment, name="time")
+        return now + _offset_us(text.lower(), future=future)
+    return None
+
+
+def with_time_zone(text: str, zone: str) -> str:
+    """Rewrite a typed time so that `parse_time` interprets it in the IANA time zone `zone` instead of the host's."""
+    text = " ".join(text.split())
+    parts = re.fullmatch(_CALENDAR_TIME, text)
+    if not text or parts is None or parts["offset"] or parts["zone"]:
+        return text
+    return f"{text} ({zone})"
+
+
+def _offset_us(text: str, *, future: bool) -> int:
+    """Return the signed distance from now that a text such as "in 2h" or "2h ago" describes."""
+    if text in _NOW:
+        return 0
+    if text.endswith(" ago"):
+        return -to_us(text.removesuffix(" ago"), name="time")
+    is_ahead = future or text.startswith(("in ", "+")) or text.endswith(" from now")
+    return (1 if is_ahead else -1) * to_us(text, name="time")
+
+
+def _calendar_time(text: str, now: datetime, *, future: bool) -> datetime | None:
+    parts = re.fullmatch(_CALENDAR_TIME, text)
+    if not text or parts is None:
+        return None
+    zone = _zone(parts)
+    days = _possible_days((parts["day"] or "").lower(), now.astimezone(zone).date())
+    # When the clocks go back, a time occurs twice. Only an abbreviation such as CET can select the second one.
+    folds = (0, 1) if parts["abbreviation"] else (0,)
+    local = (datetime.combine(day, _time_of_day(parts), zone).replace(fold=fold) for day in days for fold in folds)
+    moments = [moment if zone else moment.astimezone() for moment in local]
+    moments = [moment for moment in moments if parts["abbreviation"] in (None, moment.tzname())]
+    if len(days) > 1:
+        moments = [moment for moment in moments if (moment > now) == future]
+    return moments[0 if future else -1] if moments else None
+
+
+def _zone(parts: re.Match[str]) -> tzinfo | None:
+    """Return the time zone that the text names, or None for the host's zone."""
+    if offset := parts["offset"]:
+        return UTC if offset.isalpha() else time.fromisoformat(f"00:00{offset}").tzinfo
+    if parts["zone"]:
+        from relet.formats.cron import zone_of
+
+        return zone_of(parts["zone"].strip("()"))
+    return None
+
+
+def _possible_days(day: str, today: date) -> list[date]:
+    """Return the dates, in ascending order, that the day part of a typed time may mean.
+
+    "tomorrow" or "2030-12-31" gives one date. A weekday name or an empty text gives the matching dates from a week
+    before today to a week after.
+    """
+    if day in _DAYS_FROM_TODAY:
+        return [today + timedelta(_DAYS_FROM_TODAY[day])]
+    if day[:1].isdigit():
+        return [date.fromisoformat(day)]
+    nearby = (today + timedelta(days) for days in range(-7, 8))
+    return [candidate for candidate in nearby if not day or candidate.weekday() == _WEEKDAY_NUMBERS[day]]
+
+
+def _time_of_day(parts: re.Match[str]) -> time:
+    hour = int(parts["hour"] or 0)
+    if parts["half"]:
+        if not 1 <= hour <= 12:
+            raise ValueError("the hour does not exist on a 12-hour clock")
+        hour = hour % 12 + (12 if parts["half"].lower() == "p" else 0)
+    return time.fromisoformat(f"{hour:02}{parts['rest'] or ''}")

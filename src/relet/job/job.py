@@ -1,11 +1,14 @@
 """The core job types: a new job, its options, a worker's claim on it, and its counters of attempts and crashes."""
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Mapping
 from enum import IntFlag, StrEnum
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from relet.formats.field_errors import invalid_value
+from relet.formats.textsafe import shown
 from relet.job.outcome import Outcome
 
 MAX_ATTEMPTS = 3
@@ -250,7 +253,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     input: int | list[Any] | None = None
     """For a job in a chain, selects the earlier results that the job receives as its first argument.
 
-    Each number is an index into the job's list of parent jobs. See `relet.codec.chain_input`.
+    Each number is an index into the job's list of parent jobs. See `relet.codec.parameters`.
     """
     input_name: str | None = None
     """The name of the parameter that takes `input`, in the code that enqueued the job."""
@@ -278,7 +281,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     merged_reruns: int = 0
     """The number of enqueues with `rerun=True` that were merged into this job, and so got no run of their own.
 
-    A flow that leaves events of `flow.each` unread may run this many more times. See `relet.store.jobs.flow_rerun`.
+    A flow that leaves events of `flow.each` unread may run this many more times. See `relet.store.jobs.flow_jobs`.
     """
     events_since_at: int | None = None
     """Lets a flow that came through an outbox also receive the events between this time and its relay."""
@@ -514,3 +517,69 @@ def options_of(text: str | None) -> Options:
         return decode_options(text)
     except msgspec.MsgspecError:
         return _DEFAULT
+
+
+# Job priorities. Within a queue, the ready job with the highest number runs first.
+
+
+LOW = 0
+NORMAL = 1
+HIGH = 2
+CRITICAL = 3
+
+LOWEST = -(2**15)
+HIGHEST = 2**15 - 1
+
+Priority = int | str
+"""A priority name ("low", "normal", "high", "critical"; case-insensitive) or a 16-bit integer, also as text ("7")."""
+
+_NUMBERS = {"low": LOW, "normal": NORMAL, "high": HIGH, "critical": CRITICAL}
+_NAMES = {number: name for name, number in _NUMBERS.items()}
+_INTEGER = re.compile(r"[+-]?[0-9]{1,5}", re.ASCII)
+
+
+def to_priority(priority: Priority) -> int:
+    """Convert a priority to its number. Raises `UsageError` for an unknown name or a number that exceeds 16 bits."""
+    number = _number(priority)
+    if number is None or not LOWEST <= number <= HIGHEST:
+        raise invalid_value(
+            "priority",
+            f"{shown(priority)} is not a priority. Give low, normal, high, critical, or an integer from "
+            f"{LOWEST} to {HIGHEST}; higher goes first.",
+        )
+    return number
+
+
+def priority_name(number: int) -> str:
+    """Return the display name of a priority, such as "high" for 2, or the number as text if it has no name."""
+    return _NAMES.get(number, str(number))
+
+
+def _number(priority: object) -> int | None:
+    if isinstance(priority, bool):
+        return None
+    if isinstance(priority, int):
+        return int(priority)
+    if not isinstance(priority, str):
+        return None
+    text = priority.strip().lower()
+    return _NUMBERS[text] if text in _NUMBERS else int(text) if _INTEGER.fullmatch(text) else None
+
+
+# The stored form of a job's trace context: a JSON object of the fields that tracing libraries propagate.
+
+
+DELAYED = "relet-later"
+"""The field in a job's trace context that is set if the job was enqueued to run later instead of at once."""
+
+
+def encode_trace(fields: Mapping[str, str]) -> str:
+    return msgspec.json.encode(fields).decode()
+
+
+def decode_trace(text: str | None) -> dict[str, str]:
+    """Return the fields of a stored trace context, or none if it is missing or unreadable."""
+    try:
+        return msgspec.json.decode(text or "{}", type=dict[str, str])
+    except msgspec.MsgspecError:
+        return {}

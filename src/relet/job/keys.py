@@ -11,9 +11,10 @@ unambiguous text form (None, "", a float, a list) are refused.
 from __future__ import annotations
 
 import inspect
+import json
 import re
 import string
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -327,3 +328,46 @@ def _shorten(key: str) -> str:
 
     digest = sha256(encoded).hexdigest()[:_DIGEST_CHARS]
     return f"{encoded[: KEY_BYTES - _DIGEST_CHARS - 1].decode(errors='ignore')}~{digest}"
+
+
+# Searchable arguments, by which a job can be found even if its arguments are encrypted. This module does no I/O.
+
+
+def searchable(given: Sequence[str], signature: inspect.Signature, task: str) -> tuple[str, ...]:
+    """Validate a task's searchable argument paths, such as "user.id", against its signature. Raises DefinitionError."""
+    paths = (given,) if isinstance(given, str) else tuple(given)
+    for path in paths:
+        KeyTemplate.parse(f"{{{path}}}", signature, task)
+    return paths
+
+
+def terms_of(args: str, paths: Sequence[str]) -> Iterator[str]:
+    """Yield a search term such as `user.id=42` for each path that has a value in the JSON arguments."""
+    arguments = json.loads(args)
+    for path in paths:
+        value: Any = arguments
+        for name in path.split("."):
+            value = cast("dict[str, Any]", value).get(name) if isinstance(value, dict) else None
+        if value is not None:
+            yield f"{path}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
+
+
+# Check and hash the idempotency keys with which callers make an enqueue or an event safe to repeat.
+
+
+IdempotencyKey = str | int | UUID
+
+
+def key_digest(scope: str, key: object) -> bytes:
+    """Hash a key, as text, together with the name of the task or event that it belongs to. Raises UsageError.
+
+    The hash uses no secret, so that a repeated call is still recognized after a key rotation.
+    """
+    from hashlib import sha256
+
+    if not isinstance(key, IdempotencyKey) or isinstance(key, bool) or key == "":
+        raise UsageError(
+            f"idempotency_key must be an integer, a UUID or a text that is not empty, not {shown(key)}. "
+            "Nothing was stored."
+        )
+    return sha256(f"{scope}\0{key}".encode(errors="surrogatepass")).digest()[:16]

@@ -12,7 +12,6 @@ from collections.abc import Set as AbstractSet
 from relet.errors import UsageError
 from relet.formats.names import label_name
 from relet.formats.textsafe import shown
-from relet.job.flow_versions import VERSION_PREFIX
 
 Scalar = str | int | bool
 
@@ -98,3 +97,36 @@ def _canonical(key: str, value: object) -> str:
         f"Worker capability {shown(key)} is not valid: its value is a {type(value).__name__}; give text, an integer "
         "or a boolean."
     )
+
+
+# Keep a flow away from code that is older than the code that began it.
+#
+# A flow's version is stored as one of its job's requirements, such as `relet_version=shop.order:2`. A worker offers the
+# versions from 2 up to its own. Older code, and earlier releases of Relet, therefore never claim the flow. A flow
+# without such a requirement has version 1.
+
+
+VERSION_PREFIX = "relet_version="
+
+MAX_VERSION = 1_000
+"""The highest value of the option `version`. A worker sends one offer for each version with every claim."""
+
+
+def version_need(task: str, version: int) -> str:
+    """Return the requirement that only workers with at least this version of the task meet."""
+    return f"{VERSION_PREFIX}{task}:{version}"
+
+
+def version_offers(task: str, version: int) -> list[str]:
+    """Return the requirements that a worker with this version of the task meets."""
+    return [version_need(task, each) for each in range(2, version + 1)]
+
+
+def version_in(needs: Iterable[str]) -> int:
+    """Return the flow version that these requirements ask for."""
+    return max((int(need.rpartition(":")[2]) for need in needs if need.startswith(VERSION_PREFIX)), default=1)
+
+
+def without_version(needs: Iterable[str]) -> list[str]:
+    """Return a job's other requirements."""
+    return [need for need in needs if not need.startswith(VERSION_PREFIX)]

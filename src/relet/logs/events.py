@@ -10,12 +10,12 @@ from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from typing import Any
 
-from relet.formats.redact import redact
-from relet.formats.redacted_error import Frame, RedactedError
+from relet.formats.redact import Frame, RedactedError, redact
 from relet.formats.textsafe import describe, one_line, str_of
+from relet.job.outcome import Ended
+from relet.job.settlement import DeadReason
 from relet.logs import get_logger
 from relet.logs.job_context import JOB_ID_FIELD, TASK_FIELD
-from relet.logs.messages import level_of, template_for
 from relet.logs.redaction import attach_error
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.forksafe import ProcessLock
@@ -226,3 +226,280 @@ class _TemplateValues:
             for name, value in self._fields.items()
             if name not in self._used and name not in implied and value not in used_texts
         }
+
+
+# The level and the wording of the log line for each event.
+
+
+MESSAGES: dict[str, tuple[int, str]] = {
+    "worker.started": (logging.INFO, "worker {worker} is ready"),
+    "worker.draining": (logging.INFO, "draining: claiming no new jobs, {busy} still running"),
+    "worker.stopped": (logging.INFO, "worker {worker} has stopped"),
+    "web.defect": (logging.ERROR, "request {number} failed: {method} {path}: {error}"),
+    "web.too_large": (logging.WARNING, "refused {method} {path}, because its body exceeds {limit} bytes"),
+    "hook.refused": (
+        logging.ERROR,
+        "POST /hooks/{hook} refused the signed event {event_id}, and its sender may not repeat it. {error}",
+    ),
+    "worker.asked": (logging.INFO, "received the command to {verb}"),
+    "session.opened": (logging.INFO, "opened a session with a lease of {lease}"),
+    "seat.taken": (logging.INFO, "now the active worker for seat {seat}; claiming jobs"),
+    "seat.left": (logging.INFO, "no longer the active worker for seat {seat}; starting no more jobs"),
+    "seat.standby": (logging.INFO, "on standby: worker {worker} is the active worker for seat {seat}"),
+    "session.lost": (
+        logging.ERROR,
+        "this worker lost its lease: {cause}; its running jobs are being stopped, and other workers may run them",
+    ),
+    "session.ended": (logging.INFO, "the session ended: {cause}"),
+    "lease.renewed": (logging.DEBUG, "lease renewed"),
+    "lease.late": (logging.WARNING, "the lease could not be renewed: {error}"),
+    "lease.overdue": (
+        logging.WARNING,
+        "the lease could not be renewed in time; this worker starts no job until it is, and other workers may take its jobs",
+    ),
+    "lease.lost": (
+        logging.ERROR,
+        "{task} is being stopped because this worker may no longer hold the job; its result will not be saved",
+    ),
+    "store.unavailable": (logging.WARNING, "the store is unavailable; retrying: {error}"),
+    "store.back": (logging.INFO, "the store is available again after {after}"),
+    "store.full": (logging.ERROR, "the store is full; no data is lost, but free some space: {error}"),
+    "store.unknown": (logging.WARNING, "a reply from the store was lost; retrying: {error}"),
+    "store.mismatch": (logging.ERROR, "cannot use the store: {error}"),
+    "store.refused": (logging.WARNING, "the store refused a request: {error}"),
+    "worker.defect": (logging.ERROR, "internal error in Relet; the worker continues, please report it: {error}"),
+    "worker.not_preloaded": (
+        logging.INFO,
+        "each job with a cpu limit imports {task_module} again, which is slower, because that import {reason}",
+    ),
+    "worker.not_forked": (
+        logging.WARNING,
+        (
+            "despite fork_children, each child process imports the application itself, because that import {reason}. "
+            "Jobs run as usual. Setup that processes cannot share belongs in an around_worker hook, and a "
+            "model in a function with functools.cache"
+        ),
+    ),
+    "worker.child_failed": (
+        logging.ERROR,
+        "a child process failed before it could begin {task}, so the job waits without using an attempt: {error}",
+    ),
+    "queue.full": (
+        logging.ERROR,
+        "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",
+    ),
+    "inbox.rejected": (logging.ERROR, "{task} was not enqueued and is the dead letter {job}: {error}"),
+    "outbox.rejected": (
+        logging.ERROR,
+        "{task} could not be relayed from the outbox and is the dead letter {job}: {error}",
+    ),
+    "outbox.unread": (
+        logging.WARNING,
+        (
+            "no worker reads the outbox {table}, so jobs that are enqueued with that schema on the search path never run. "
+            "Keep jobs_outbox and jobs_receipt only in the shared schema: move the rows of every copy there, and drop it"
+        ),
+    ),
+    "outbox.failed": (logging.ERROR, "cannot relay the outbox; its jobs wait there, and none is lost: {error}"),
+    "queue.open": (logging.INFO, "queue {queue} is open again: {waiting} jobs are waiting"),
+    "job.claimed": (logging.DEBUG, "claimed"),
+    "job.started": (logging.INFO, "{task} started"),
+    "job.succeeded": (logging.INFO, "{task} succeeded in {took}"),
+    "job.postponed": (logging.INFO, "{task} ran for {took} and continues later: {reason}"),
+    "job.failed": (
+        logging.WARNING,
+        "{task} failed (attempt {attempt} of {max_attempts}), next attempt in {retry_in}: {error}",
+    ),
+    "job.dead": (
+        logging.ERROR,
+        "{task} failed (attempt {attempt} of {max_attempts}) and went to the dead letters: {error}",
+    ),
+    "step.failed": (
+        logging.WARNING,
+        "step {step} of {task} failed (attempt {attempt} of {max_attempts}), next attempt in {retry_in}: {error}",
+    ),
+    "worker.busy": (logging.INFO, "too many jobs to log each one; a summary follows every {interval}"),
+    "worker.summary": (logging.INFO, "in the last {interval}: {summary}"),
+    "job.cancelled": (logging.INFO, "{task} was cancelled: {reason}"),
+    "job.spent": (logging.INFO, "{task} | {spent}"),
+    "worker.spent": (logging.INFO, "Total of this worker since its start: {runs} | {spent}"),
+    "job.timeout": (logging.WARNING, "{task} timed out"),
+    "job.abandoned": (
+        logging.ERROR,
+        (
+            "{task} did not stop within its grace period and was abandoned; "
+            "it may still be running, but its result will not be saved"
+        ),
+    ),
+    "worker.key_missing": (
+        logging.WARNING,
+        (
+            "jobs in queue {queue} are encrypted with key {key_id}, which this worker does not have, so it cannot run "
+            "them; add the key to RELET_KEYS and restart the worker"
+        ),
+    ),
+    "chunk.separated": (
+        logging.WARNING,
+        (
+            "the chunks of {task} have only one item each, because the items differ in the headers or tags {names}; "
+            "if they may share a call, pass may_differ={names} to @app.chunk_task"
+        ),
+    ),
+    "job.held_up": (
+        logging.WARNING,
+        (
+            "{task} cannot start, although a job running in this worker is waiting for it; "
+            "see `relet jobs why {job}`, or use after= instead of waiting"
+        ),
+    ),
+    "job.fenced": (logging.WARNING, "a run finished after this worker had lost the job; its outcome was not saved"),
+    "job.snoozed": (logging.DEBUG, "{task} was postponed: {error}"),
+    "job.unstorable": (logging.ERROR, "the outcome of {task} could not be stored: {error}"),
+    "job.unsettled": (
+        logging.ERROR,
+        (
+            "{task} finished, but the store refuses to record its outcome; "
+            "the job stays running and the write is retried: {error}"
+        ),
+    ),
+    "log.skipped": (logging.WARNING, "{count} similar lines suppressed ({kind})"),
+    "job.released": (logging.INFO, "{task} did not finish and was returned to its queue"),
+    "job.mended": (
+        logging.ERROR,
+        (
+            "job {job} was waiting for no reason, or held a slot of a limit by mistake; "
+            "this was repaired, please report it as a bug"
+        ),
+    ),
+    "job.deadlocked": (logging.WARNING, "job {job} was cancelled, because it and its flow were waiting for each other"),
+    "batch.mended": (logging.ERROR, "batch {batch} had wrong counts; they were repaired, please report it as a bug"),
+    "session.reclaimed": (
+        logging.WARNING,
+        "worker {worker} is gone: {cause}; jobs requeued: {returned}, moved to the dead letters: {dead}",
+    ),
+    "schedule.fired": (logging.INFO, "schedule {schedule} was due and created job {job}"),
+    "schedule.passed": (logging.INFO, "schedule {schedule} was due but was skipped: {reason}"),
+    "schedule.shut_out": (logging.WARNING, "schedule {schedule} was due but could not create a job: {reason}"),
+    "schedule.disabled": (
+        logging.ERROR,
+        "schedule {schedule} is disabled: {reason}. For the next step: relet why {schedule}",
+    ),
+    "schedule.recovered": (logging.INFO, "schedule {schedule} has succeeded, and is enabled again"),
+    "schedule.trimmed": (logging.INFO, "job {job} of schedule {schedule} was cancelled: {reason}"),
+    "schedule.unreadable": (
+        logging.ERROR,
+        "schedule {schedule} cannot be evaluated by this worker, and is left to other workers: {error}",
+    ),
+    "schedule.refused": (logging.ERROR, "{error}"),
+    "schedule.taken": (
+        logging.WARNING,
+        (
+            "routine {schedule} now runs {task} instead of {before} (declared by {by}), whose workers are still running; "
+            "if two apps declare a routine with this name, rename one"
+        ),
+    ),
+    "budget.warned": (
+        logging.WARNING,
+        "budget {budget}: {spent} of {amount} spent; once it is used up, it {does} until {until}",
+    ),
+    "budget.exceeded": (logging.ERROR, "budget {budget} is used up: {spent} of {amount}; it {does} until {until}"),
+    "breaker.opened": (logging.ERROR, "circuit breaker {breaker} is open {lasts}: {reason}: {error}"),
+    "breaker.closed": (logging.INFO, "circuit breaker {breaker} is closed again"),
+    "alerts.send_failed": (logging.ERROR, "an alert to channel {channel} failed: {error}"),
+    "alerts.check_failed": (logging.ERROR, "could not check for alerts to send, and will try again: {error}"),
+    "webhook.disabled": (logging.ERROR, "webhook {webhook} is disabled: {reason}"),
+    "health.lost": (logging.WARNING, "{who}: not healthy: {because}"),
+    "health.back": (logging.INFO, "{who}: healthy again"),
+    "node.started": (logging.INFO, "node {node} of 3 is starting at {address}, with its data in {folder}"),
+    "node.ready": (logging.INFO, "node {node} accepts writes as {role}, at log entry {entry}"),
+    "node.obstructed": (logging.WARNING, "node {node} {obstacle}. If this persists: {next_step}"),
+    "node.alarm_cleared": (logging.INFO, "node {node} has cleared etcd's space alarm, because there is room again"),
+    "node.copied": (logging.INFO, "node {node} has copied the database from node {source}"),
+    "node.etcd_ended": (logging.WARNING, "the etcd process of node {node} exited and is being restarted: {cause}"),
+    "slot.started": (logging.INFO, "{slot}: process {pid} started"),
+    "slot.ready": (logging.INFO, "{slot}: ready after {took}"),
+    "slot.ended": (logging.INFO, "{slot}: process ended: {cause}"),
+    "slot.died": (logging.WARNING, "{slot}: process ended on its own: {cause}"),
+    "slot.errored": (logging.ERROR, "{slot}: gave up restarting: {reason}; start it with `relet up start {slot}`"),
+    "slot.relieving": (logging.INFO, "{slot}: starting a replacement process: {reason}"),
+    "slot.stands": (logging.INFO, "{slot}: {state} {trouble}"),
+    "up.ending": (logging.INFO, "shutting down: {how}"),
+    "up.resting": (
+        logging.INFO,
+        "pausing: workers finish their running jobs and claim no more; resume with `kill -CONT {pid}`",
+    ),
+    "up.changed": (
+        logging.INFO,
+        "{file} has changed: starting new processes while the old ones finish their running jobs",
+    ),
+    "up.scaled": (logging.INFO, "{program}: scaling from {before} to {count} processes to match the load"),
+    "up.unrecorded": (
+        logging.WARNING,
+        (
+            "the list of running processes cannot be saved: {reason}; "
+            "if this supervisor is killed now, programs that are not part of Relet may be left running"
+        ),
+    ),
+    "up.reloaded": (logging.INFO, "reloaded"),
+    "up.not_reloaded": (logging.ERROR, "the reload was aborted, and old processes keep running: {reason}"),
+    "proxy.unknown": (
+        logging.WARNING,
+        (
+            "the proxy at {address} is not trusted, so all clients behind it count as one; "
+            "if it is yours, set FORWARDED_ALLOW_IPS={address}"
+        ),
+    ),
+    "chore.failed": (logging.WARNING, "maintenance task '{name}' failed and will be retried: {error}"),
+    "maintenance.item_failed": (
+        logging.ERROR,
+        "maintenance task '{name}' failed for {item}, which is skipped and will be retried: {error}",
+    ),
+    "maintenance.batch_failed": (
+        logging.WARNING,
+        "maintenance task '{name}' failed for the batch '{batch}', and then succeeded in smaller parts: {error}",
+    ),
+}
+"""The log level and message template of each event.
+
+An event that is missing here is logged by its name, at level DEBUG.
+"""
+
+_CRASH_TEMPLATES = {
+    "job.failed": "{task} crashed its process (crash {crashes} of {max_crashes}), next attempt in {retry_in}: {error}",
+    "job.dead": "{task} crashed its process (crash {crashes} of {max_crashes}) and went to the dead letters: {error}",
+}
+_NOT_RETRIED_TEMPLATE = (
+    "{task} failed (attempt {attempt} of {max_attempts}) with an error that is not retried, "
+    "and went to the dead letters: {error}"
+)
+_DEAD_TEMPLATES: dict[str, str] = {
+    DeadReason.PERMANENT: _NOT_RETRIED_TEMPLATE,
+    DeadReason.REJECTED: _NOT_RETRIED_TEMPLATE,
+    DeadReason.DEADLINE: "{task} missed its deadline and went to the dead letters: {error}",
+}
+_LAST_STEP_TEMPLATE = "step {step} of {task} failed (attempt {attempt} of {max_attempts}) and is not retried: {error}"
+
+
+def template_for(event: str, fields: Mapping[str, Any]) -> str:
+    """Return the format string for an event. The wording of a failure depends on how the attempt ended."""
+    template = _choose_template(event, fields)
+    return template if "max_attempts" in fields else template.replace(" of {max_attempts}", "")
+
+
+def _choose_template(event: str, fields: Mapping[str, Any]) -> str:
+    if event in _CRASH_TEMPLATES and fields.get("ended") == Ended.CRASH:
+        return _CRASH_TEMPLATES[event]
+    if event == "job.dead" and fields.get("expected"):
+        return "{task} raised an expected error, and is kept as a resolved dead letter: {error}"
+    if event == "job.dead" and fields.get("dead_reason") in _DEAD_TEMPLATES:
+        return _DEAD_TEMPLATES[fields["dead_reason"]]
+    if event == "worker.not_forked" and fields.get("failed"):
+        return "the import of the application for the child processes {reason}. No job can run in them until it works"
+    if event == "step.failed" and not fields.get("retry_in"):
+        return _LAST_STEP_TEMPLATE
+    return MESSAGES[event][1] if event in MESSAGES else event
+
+
+def level_of(event: str) -> int:
+    """Return the log level of an event."""
+    return MESSAGES[event][0] if event in MESSAGES else logging.DEBUG

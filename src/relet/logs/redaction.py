@@ -8,8 +8,7 @@ from __future__ import annotations
 from logging import LogRecord
 from typing import Any
 
-from relet.formats.redact import redact
-from relet.formats.redacted_error import RedactedError
+from relet.formats.redact import RedactedError, redact
 from relet.formats.textsafe import str_of
 
 

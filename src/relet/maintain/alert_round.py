@@ -6,10 +6,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from relet.errors import StoreError
-from relet.operations.problems.alerts import CurrentAlerts
+from relet.operations.problems.find import CurrentAlerts
 from relet.operations.problems.snapshot import read_snapshot
-from relet.outbound.alert_messages import Source
-from relet.outbound.alerts import AlertSender, can_send
+from relet.outbound.alerts import AlertSender, Source, can_send
 from relet.rules.monitoring.alerts import AlertState
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter

@@ -31,7 +31,7 @@ from relet.runtime.events import Emitter
 from relet.store.external_tx.application import Sql, decrypted
 from relet.store.external_tx.outbox import VERSION, OutboxRow, delete_rows, find_unread_copy, read_rows
 from relet.store.external_tx.receipts import check_owner, delete_receipts, old_receipts
-from relet.store.port.outbox import MAX_WAIT_US, Obstacle, OutboxEntry, OutboxStall
+from relet.store.port.inbox import MAX_WAIT_US, Obstacle, OutboxEntry, OutboxStall
 from relet.store.port.store import Store
 
 PAGE = 100

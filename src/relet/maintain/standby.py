@@ -11,8 +11,8 @@ import msgspec
 
 from relet.runtime.clock import MS
 from relet.runtime.events import Emitter
-from relet.store.port.leadership import Seat
 from relet.store.port.store import Store
+from relet.store.port.values import Seat
 
 PREFERRED_WAIT_POLLS = 3
 """How many polls a standby worker waits before it becomes active, if a preferred worker (lower `rank`) exists.

@@ -11,9 +11,8 @@ from threading import Event
 
 from relet.errors import StoreError
 from relet.formats.textsafe import describe
-from relet.outbound.alert_messages import Source
-from relet.outbound.alerts import AlertSender, can_send
-from relet.records.output import safe_text
+from relet.outbound.alerts import AlertSender, Source, can_send
+from relet.records.record import safe_text
 from relet.rules.monitoring.alerts import Alert, AlertState
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.runtime.events import Emitter

@@ -21,15 +21,15 @@ from relet.operations.visitor import Role
 from relet.records.alerts import AlertChannel, Beat, Silence
 from relet.records.formatting import parse_future_time
 from relet.records.record import Record
-from relet.rules.monitoring.alert_destination import (
+from relet.rules.monitoring.alerts import (
     DEFAULT_DASHBOARD,
+    Alert,
     ChannelKind,
     Destination,
+    Severity,
     checked_dashboard,
     destination_of,
 )
-from relet.rules.monitoring.alerts import Alert
-from relet.rules.monitoring.severity import Severity
 from relet.rules.webhooks.webhook import NAME_BYTES
 from relet.runtime.threads import ThreadPoolExecutor
 
@@ -119,8 +119,7 @@ def _send_test(call: Invocation, channel: AlertChannel, destination: Destination
 
     For PagerDuty, the alert is then resolved at once, so that the test leaves no open incident.
     """
-    from relet.outbound.alert_messages import Source
-    from relet.outbound.alerts import AlertSender
+    from relet.outbound.alerts import AlertSender, Source
 
     now = call.store.now()
     alert = Alert(

@@ -16,7 +16,7 @@ from relet.formats.hidden_argument import HIDDEN_ARGUMENT, refuse_edited_preview
 from relet.job.job import options_of
 from relet.operations.operation import Invocation, Name
 from relet.records.record import decode_object
-from relet.store.jobs.erasure import link_correction
+from relet.store.jobs.deletion import link_correction
 
 _KEY_OPTIONS = ("unique", "order", "gates", "fair")
 """The options that are computed from a job's arguments: its unique key, order key, keys of limits, and tenant."""

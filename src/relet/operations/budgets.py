@@ -9,10 +9,9 @@ import msgspec
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, PageSize, act, query
 from relet.records.costs import BudgetInfo
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.costs.budget import BudgetRule, BudgetUsage, budget_name, rule_of
-from relet.store.port.costs import BudgetRow
+from relet.store.port.metrics import BudgetRow
 from relet.store.port.store import Store
 
 

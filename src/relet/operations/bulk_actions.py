@@ -17,7 +17,7 @@ from relet.formats.envelope import key_of
 from relet.formats.field_errors import field_error
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none, time_text
-from relet.job.priority import to_priority
+from relet.job.job import to_priority
 from relet.operations import bulk
 from relet.operations.bulk_changes import BulkKindName, BulkRequest, kind_of
 from relet.operations.bulk_steps import (

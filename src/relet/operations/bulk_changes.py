@@ -21,8 +21,7 @@ from relet.operations.job_copy import copy_of, restored_copy_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.runtime.clock import Ids
 from relet.store.port.admin import DeadLetterFacts, JobTies
-from relet.store.port.dependencies import EdgeRow
-from relet.store.port.rows import JobRow
+from relet.store.port.rows import EdgeRow, JobRow
 from relet.store.port.store import Store
 
 BulkKindName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "again", "delete"]

@@ -39,8 +39,7 @@ from relet.operations.bulk_changes import (
     kind_of,
     restore_deleted,
 )
-from relet.operations.matching import build_matcher, filters_by_argument, is_undo
-from relet.operations.scan import PAGE_SIZE, SCAN_WINDOW, scan_jobs
+from relet.operations.matching import PAGE_SIZE, SCAN_WINDOW, build_matcher, filters_by_argument, is_undo, scan_jobs
 from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND, Ids, SystemClock
 from relet.store.db.contention import retry_after_disconnect

@@ -15,8 +15,7 @@ from relet.operations.matching import error_contains
 from relet.operations.operation import Input, Invocation, Name, Note, TaskFilter, act, query
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.formatting import parse_past_time
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.monitoring.cause import Cause, group_by_cause, update_history
 from relet.runtime.clock import HOUR
 

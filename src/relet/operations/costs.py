@@ -16,7 +16,7 @@ from relet.records.formatting import parse_past_time
 from relet.records.record import Record
 from relet.rules.costs.costs import start_of
 from relet.runtime.clock import DAY, HOUR
-from relet.store.port.costs import CostFilter
+from relet.store.port.metrics import CostFilter
 
 HOURLY_PERIOD_US = 2 * DAY
 """Costs are stored as totals per hour and per day.

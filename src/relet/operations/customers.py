@@ -16,9 +16,8 @@ from relet.formats.suggest import nearest
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk_actions, costs
 from relet.operations.bulk_changes import BulkRequest
-from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher
+from relet.operations.matching import PAGE_SIZE, PENDING_STATES, JobQuery, build_matcher, scan_jobs
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
-from relet.operations.scan import PAGE_SIZE, scan_jobs
 from relet.operations.visitor import Role
 from relet.records.admin import CustomerInfo, HoldChange, HoldInfo
 from relet.records.costs import Cost

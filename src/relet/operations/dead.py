@@ -22,7 +22,17 @@ from relet.operations.arguments import (
     retry_with,
 )
 from relet.operations.bulk import Changes, Part
-from relet.operations.matching import JobQuery, SearchText, matching_search, required_text, up_to
+from relet.operations.matching import (
+    PAGE_SIZE,
+    JobQuery,
+    Page,
+    SearchText,
+    count_dead,
+    matching_search,
+    required_text,
+    scan_dead,
+    up_to,
+)
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, TaskFilter, act, query
 from relet.operations.retries import (
     Retried,
@@ -30,7 +40,6 @@ from relet.operations.retries import (
     report_retries,
     report_retry,
 )
-from relet.operations.scan import PAGE_SIZE, Page, count_dead, scan_dead
 from relet.operations.selection import Cursor, Position, parts_of, start_of_search
 from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.dead import DeadJob, DeadStats

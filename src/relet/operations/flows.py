@@ -15,16 +15,14 @@ from relet.errors import NotFound, UsageError
 from relet.formats.ids import as_uuid, id_or_none
 from relet.formats.moment import from_at
 from relet.job.steps import NAME_BYTES, checked_name
-from relet.operations.matching import SearchText, matching_search
+from relet.operations.matching import SearchText, matching_search, scan_flows
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, TaskFilter, act, query
 from relet.operations.retries import (
     report_cancelled,
 )
-from relet.operations.scan import scan_flows
 from relet.operations.selection import OneJob, require_job
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
 from relet.store.port.store import Insights
 

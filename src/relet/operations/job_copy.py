@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
 from relet.formats.envelope import needs_for, require_decrypted
-from relet.job.flow_versions import without_version
 from relet.job.job import NewJob, options_of
+from relet.job.requirements import without_version
 from relet.job.steps import FOREVER_US
 from relet.records.record import decode_string_list
 from relet.store.port.rows import JobRow

@@ -21,9 +21,16 @@ from relet.job.state import State
 from relet.job.steps import PUBLISHED_NAME, checked_name
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher, possible_states
+from relet.operations.matching import (
+    PENDING_STATES,
+    JobQuery,
+    Page,
+    build_matcher,
+    possible_states,
+    scan_jobs,
+    scan_states,
+)
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
-from relet.operations.scan import Page, scan_jobs, scan_states
 from relet.operations.selection import (
     ManyJobs,
     OneJob,
@@ -36,8 +43,7 @@ from relet.operations.selection import (
 )
 from relet.records.formatting import parse_point_in_time
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry, ValueInfo
-from relet.records.output import WholeValue
-from relet.records.record import Record
+from relet.records.record import Record, WholeValue
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import ValueKey, ValueRow
 from relet.store.port.page import next_id

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections import Counter
 
 from relet.errors import Refused
-from relet.formats.encryption_keys import PLAIN
-from relet.formats.envelope import NEED
+from relet.formats.envelope import NEED, PLAIN
 from relet.operations.operation import Input, Invocation, act, query
 from relet.operations.visitor import Role
 from relet.records.access import EncryptionKey, KeyReport
 from relet.records.record import decode_string_list
 from relet.runtime.clock import MS, SECOND, pause
-from relet.store.port.encryption import Scanned
+from relet.store.port.access import Scanned
 
 MAX_PASSES = 5
 """The maximum number of times that a rotation of encryption keys scans all stored values.

@@ -21,8 +21,7 @@ from relet.operations.retries import (
 from relet.operations.selection import require_job
 from relet.records.jobs import Change, JobInfo, LineInfo
 from relet.records.record import Record
-from relet.store.port.order import LineRow
-from relet.store.port.rows import JobRow
+from relet.store.port.rows import JobRow, LineRow
 
 OrderKey = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relet.formats.textsafe import storable
+from relet.job.job import to_priority
 from relet.job.outcome import Ended, Outcome
-from relet.job.priority import to_priority
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.job.state import State
 from relet.operations.bulk import Changes

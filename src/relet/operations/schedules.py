@@ -24,7 +24,7 @@ from relet.operations.visitor import Role
 from relet.records.formatting import parse_point_in_time
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
-from relet.records.worker_advice import WorkerAdvice
+from relet.records.workers import WorkerAdvice
 from relet.rules.schedules.schedule import Schedule, ScheduleKind, check_references
 from relet.rules.why.schedule import explain_schedule
 from relet.store.metrics.workers import count_standby_workers

@@ -16,9 +16,8 @@ from relet.formats.moment import from_at_or_none
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.bulk import Changes, Part
-from relet.operations.matching import JobQuery, build_matcher, is_undo
+from relet.operations.matching import JobQuery, Page, build_matcher, is_undo, scan_jobs
 from relet.operations.operation import Id, Ids, Input, Invocation
-from relet.operations.scan import Page, scan_jobs
 from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.jobs import Change
 from relet.store.port.rows import JobRow

@@ -7,8 +7,8 @@ from itertools import islice
 
 from relet.errors import NotFound, UsageError
 from relet.formats.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
+from relet.operations.matching import windows
 from relet.operations.not_found import look_up
-from relet.operations.scan import windows
 from relet.store.port.page import MAX_PAGE_SIZE, next_id
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Insights, Store

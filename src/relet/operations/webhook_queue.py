@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from relet.job.state import State
-from relet.operations.matching import JobQuery, build_matcher, required_value
+from relet.operations.matching import JobQuery, build_matcher, required_value, scan_jobs
 from relet.operations.operation import Invocation
-from relet.operations.scan import scan_jobs
 from relet.rules.webhooks.webhook import QUEUE, TASK
 from relet.store.port.rows import JobRow, QueueRow
 from relet.store.port.store import Store

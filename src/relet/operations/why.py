@@ -16,10 +16,10 @@ from relet.job.steps import StepRow, StepState, awaited_breaker
 from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
-from relet.records.worker_advice import WorkerAdvice
+from relet.records.workers import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
 from relet.rules.why.jobs import JobSituation, explain
-from relet.store.flows.breaker_waits import closed_breakers
+from relet.store.flows.waits import closed_breakers
 from relet.store.port.store import Insights
 
 

@@ -18,8 +18,7 @@ import httpcore2
 from relet.errors import UsageError
 from relet.formats.moment import ends_at
 from relet.formats.textsafe import describe
-from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
-from relet.rules.webhooks.webhook_address import Unreachable, allowed_addresses
+from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US, Unreachable, allowed_addresses
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.version import __version__
 

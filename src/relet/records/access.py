@@ -5,8 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from uuid import UUID
 
-from relet.records.output import RedactedText, Value
-from relet.records.record import Record, decode_value
+from relet.records.record import Record, RedactedText, Value, decode_value
 from relet.store.port.access import AuditRow, TokenRow
 
 

@@ -9,8 +9,7 @@ from relet.formats.moment import from_at, from_at_or_none
 from relet.records.costs import Cost
 from relet.records.formatting import plural
 from relet.records.jobs import JobInfo
-from relet.records.output import Data, RedactedText
-from relet.records.record import Record
+from relet.records.record import Data, Record, RedactedText
 from relet.rules.limits.customer import CustomerHold
 
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from datetime import datetime
 
 from relet.formats.moment import from_at
-from relet.records.output import RedactedText
-from relet.records.record import Record
-from relet.rules.monitoring.alert_destination import ChannelKind
-from relet.rules.monitoring.severity import Severity
+from relet.records.record import Record, RedactedText
+from relet.rules.monitoring.alerts import ChannelKind, Severity
 from relet.store.port.alerts import AlertChannelRow, BeatRow, SilenceRow
 
 

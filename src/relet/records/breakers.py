@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.limits.breaker import BreakerState
 from relet.store.port.rows import BreakerRow
 

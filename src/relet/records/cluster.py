@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from relet.records.formatting import plural, size
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.runtime.clock import SECOND
 from relet.store.port.nodes import Kind, NodeRole, NodeRow, NodeStatusReport
 

@@ -10,11 +10,10 @@ from typing import Any
 import msgspec
 
 from relet.formats.moment import from_at
-from relet.records.output import Amount, RedactedText
-from relet.records.record import Record
+from relet.records.record import Amount, Record, RedactedText
 from relet.rules.costs.budget import BudgetUsage
 from relet.rules.costs.costs import decimal_of
-from relet.store.port.costs import BudgetRow, CostRow
+from relet.store.port.metrics import BudgetRow, CostRow
 
 GROUP_FIELDS = ("task", "queue", "model", "tenant", "kind")
 TIME_GROUPS = ("day", "hour")

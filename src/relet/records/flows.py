@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from relet.formats.moment import from_at
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.records.output import RedactedText, Value
-from relet.records.record import Record, decode_value
+from relet.records.record import Record, RedactedText, Value, decode_value
 from relet.rules.why.flows import waiting_for
 from relet.store.port.flows import FlowRow
 
@@ -279,3 +278,24 @@ class FlowCheck(Record, frozen=True):
     """The version of the code that began the flow."""
     is_newer: bool = False
     """Whether that version is higher than your code's, whose workers would therefore never take the flow."""
+
+
+# Lay out bars on a common time axis, for the dashboard and the terminal.
+
+
+def layout_bars(
+    spans: Sequence[tuple[datetime, datetime]], width: float, min_length: float
+) -> list[tuple[float, float]]:
+    """Return the offset and the length of the bar for each time span.
+
+    The axis is `width` long and runs from the earliest start to the latest end. No bar is shorter than `min_length`.
+    """
+    if not spans:
+        return []
+    first = min(start for start, _ in spans)
+    last = max(max(span) for span in spans)
+    scale = (width - min_length) / ((last - first).total_seconds() or 1)
+    return [
+        ((start - first).total_seconds() * scale, min_length + max(0, (end - start).total_seconds()) * scale)
+        for start, end in spans
+    ]

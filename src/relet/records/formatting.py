@@ -7,8 +7,7 @@ from datetime import UTC, datetime, tzinfo
 
 from relet.formats.duration import format_us
 from relet.formats.field_errors import invalid_value
-from relet.formats.moment import from_at, to_at
-from relet.formats.typed_time import is_now, parse_time
+from relet.formats.moment import from_at, is_now, parse_time, to_at
 from relet.runtime.clock import DAY, MINUTE, SECOND
 
 _TIME_EXAMPLES = "a time like 18:00, 2030-12-31T18:00 or 2030-12-31 18:00 UTC"

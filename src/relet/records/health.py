@@ -5,8 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from relet.formats.moment import from_at
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.monitoring.uptime import OBJECTIVE, Uptime
 from relet.runtime.clock import SECOND
 

@@ -17,13 +17,20 @@ from relet.formats.moment import from_at, from_at_or_none
 from relet.job.requirements import is_internal
 from relet.job.state import State
 from relet.job.steps import FOREVER_US, PUBLISHED_NAME
-from relet.records.output import Amount, Data, RedactedText, Tags, Value
-from relet.records.record import Record, decode_object, decode_string_list, decode_value
+from relet.records.record import (
+    Amount,
+    Data,
+    Record,
+    RedactedText,
+    Tags,
+    Value,
+    decode_object,
+    decode_string_list,
+    decode_value,
+)
 from relet.runtime.clock import SECOND
-from relet.store.port.dependencies import BatchRow, EdgeRow
 from relet.store.port.flows import ValueRow
-from relet.store.port.order import LineRow
-from relet.store.port.rows import AttemptRow, JobRow
+from relet.store.port.rows import AttemptRow, BatchRow, EdgeRow, JobRow, LineRow
 from relet.store.port.values import JobUsage, LogLine
 
 

@@ -8,10 +8,8 @@ from typing import Any
 import msgspec
 
 from relet.formats.moment import from_at_or_none
-from relet.records.output import RedactedText
-from relet.records.record import Record
-from relet.rules.limits.keyed_limits import FOREVER
-from relet.rules.limits.limits import format_rates
+from relet.records.record import Record, RedactedText
+from relet.rules.limits.limits import FOREVER, format_rates
 from relet.store.port.rows import GateRow, LimitRow
 
 

@@ -8,8 +8,7 @@ from urllib.parse import quote
 
 from relet.formats.duration import exact_us
 from relet.formats.moment import from_at_or_none
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.limits.limits import QueueLimit, format_rates
 from relet.store.port.rows import HeldBy, HeldRow, QueueRow, ShareRow
 

@@ -1,16 +1,24 @@
-"""The base class of all records, and helpers that decode stored JSON."""
+"""The base class of all records, and their conversion to plain JSON with secrets redacted."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
-from functools import cache
-from typing import Any, Self, cast
+from decimal import Decimal
+from functools import cache, partial
+from typing import TYPE_CHECKING, Annotated, Any, Self, cast
 from uuid import UUID
 
 import msgspec
+from msgspec import inspect
 
 from relet.formats.moment import from_at
+from relet.formats.redact import redact, redact_value
+from relet.formats.textsafe import one_line
+
+# The base class of all records, and helpers that decode stored JSON.
+
 
 OPENAPI_NAMES = {
     "AttemptInfo": "AttemptOut",
@@ -134,3 +142,123 @@ def decode_string_list(text: str | None) -> list[str]:
     """Decode a stored JSON list of strings. Anything else results in an empty list."""
     decoded = decode_value(text)
     return [str(item) for item in cast("list[object]", decoded)] if isinstance(decoded, list) else []
+
+
+# Convert records to their output form: plain JSON types under their JSON names, with secrets redacted.
+
+
+MAX_DISPLAY_CHARS = 16_000
+"""Longer arguments and results are truncated for display. The stored job keeps them in full."""
+
+_HIDES = "hides"
+
+RedactedText = Annotated[str, msgspec.Meta(extra={_HIDES: "text"})]
+"""Text from users or programs that may contain a secret. It is redacted on output."""
+
+if TYPE_CHECKING:
+    Data = dict[str, Any]
+    """A mapping of names to JSON values, such as a job's arguments. Secrets in it are redacted on output."""
+else:
+    # The run-time type is `Any` and not `dict`, because the output replaces a huge dict with a truncated string.
+    Data = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
+Value = Annotated[Any, msgspec.Meta(extra={_HIDES: "data"})]
+"""A JSON value of any type, such as a result. It is redacted on output."""
+WholeValue = Annotated[Any, msgspec.Meta(extra={_HIDES: "secrets"})]
+"""A JSON value for a program to read. It is redacted on output, but never truncated."""
+Tags = Annotated[dict[str, str], msgspec.Meta(extra={_HIDES: "data"})]
+"""String values by name, such as a job's tags. They are redacted on output."""
+Amount = Annotated[Decimal, msgspec.Meta(extra={_HIDES: "exponent"})]
+"""A decimal number. In JSON it is a string without an exponent, for example "0.00000001"."""
+
+
+Redactor = Callable[[Any], Any]
+
+
+def to_output(output: Any) -> Any:
+    """Convert a record, or lists and mappings of records, to plain JSON types with secrets redacted."""
+    if isinstance(output, msgspec.Struct):
+        plain = msgspec.to_builtins(output)
+        redactor = _redactor_for_record(type(output))
+        return plain if redactor is None else redactor(plain)
+    if isinstance(output, Mapping):
+        return {str(name): to_output(value) for name, value in cast("Mapping[object, object]", output).items()}
+    if isinstance(output, (list, tuple)):
+        return [to_output(value) for value in cast("Sequence[object]", output)]
+    return msgspec.to_builtins(output)
+
+
+def compact(value: Any) -> str:
+    """Format a record's value as compact text: a string as it is, and anything else as JSON."""
+    if isinstance(value, str):
+        return value
+    return str(value) if type(value) is int else json.dumps(value, ensure_ascii=False, default=str)
+
+
+@cache
+def _redactor_for_record(kind: type[msgspec.Struct]) -> Redactor | None:
+    return _redactor_for_type(inspect.type_info(kind))
+
+
+def _redactor_for_type(kind: inspect.Type) -> Redactor | None:
+    """Return the function that redacts a value of this type, or None if the type needs no redaction."""
+    match kind:
+        case inspect.Metadata(extra={"hides": "text"}):
+            return redact
+        case inspect.Metadata(extra={"hides": "data"}):
+            return redact_data
+        case inspect.Metadata(extra={"hides": "secrets"}):
+            return redact_value
+        case inspect.Metadata(extra={"hides": "exponent"}):
+            return _without_exponent
+        case inspect.Metadata():
+            return _redactor_for_type(kind.type)
+        case inspect.UnionType():
+            redactors = [redactor for redactor in map(_redactor_for_type, kind.types) if redactor is not None]
+            return partial(_redact_optional, redactors[0]) if redactors else None
+        case inspect.ListType() | inspect.VarTupleType():
+            redactor = _redactor_for_type(kind.item_type)
+            return None if redactor is None else partial(_redact_items, redactor)
+        case inspect.StructType():
+            fields = [(field.encode_name, _redactor_for_type(field.type)) for field in kind.fields]
+            redacted_fields = [(name, redactor) for name, redactor in fields if redactor is not None]
+            return partial(_redact_fields, redacted_fields) if redacted_fields else None
+        case _:
+            return None
+
+
+def _redact_optional(redactor: Redactor, value: Any) -> Any:
+    return None if value is None else redactor(value)
+
+
+def _redact_items(redactor: Redactor, values: list[Any]) -> list[Any]:
+    return [redactor(value) for value in values]
+
+
+def _redact_fields(redactors: list[tuple[str, Redactor]], record: dict[str, Any]) -> dict[str, Any]:
+    for name, redactor in redactors:
+        if name in record:
+            record[name] = redactor(record[name])
+    return record
+
+
+def _without_exponent(amount: str) -> str:
+    """Format a decimal string without an exponent, as the database stores it. Extremely small amounts keep their
+    exponent.
+    """
+    return amount if "E" not in amount or Decimal(amount).adjusted() <= -30 else format(Decimal(amount), "f")
+
+
+def redact_data(value: Any) -> Any:
+    """Redact the secrets in plain JSON data. Data that is too long is returned as truncated text."""
+    if not value:
+        return value
+    text = msgspec.json.encode(value)
+    if len(text) <= MAX_DISPLAY_CHARS:
+        return redact_value(value)
+    whole = text.decode()
+    return f"{redact(whole[:MAX_DISPLAY_CHARS])}… ({len(whole):,} characters)"
+
+
+def safe_text(value: object) -> str:
+    """Format a value for a terminal: on one line, without control characters, and with secrets redacted."""
+    return one_line(redact(str(value)))

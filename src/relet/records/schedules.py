@@ -12,8 +12,7 @@ from msgspec import field
 
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.moment import from_at, from_at_or_none
-from relet.records.output import Data, RedactedText
-from relet.records.record import Record, decode_object
+from relet.records.record import Data, Record, RedactedText, decode_object
 from relet.store.port.rows import FiringRow, ScheduleRow
 from relet.store.port.values import BackfillPreview, BackfillResult
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 
 
 class SlotInfo(Record, frozen=True):

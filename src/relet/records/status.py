@@ -7,11 +7,10 @@ from typing import Any
 
 from relet.records.alerts import Silence
 from relet.records.breakers import BreakerStatus
-from relet.records.output import RedactedText
 from relet.records.queues import QueueInfo
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.records.workers import WorkerInfo
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import Severity
 
 
 class ProblemInfo(Record, frozen=True):

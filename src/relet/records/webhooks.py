@@ -6,8 +6,7 @@ from datetime import datetime
 from uuid import UUID
 
 from relet.formats.moment import from_at
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.webhooks.webhook import Format, message_id
 from relet.runtime.clock import SECOND
 from relet.store.port.webhooks import DeliveryAttemptRow, DeliveryRow, WebhookRow

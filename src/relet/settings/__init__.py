@@ -17,7 +17,7 @@ import msgspec
 
 from relet.formats.duration import format_us
 from relet.formats.redact import redact_url
-from relet.rules.costs.prices import Price
+from relet.rules.costs.costs import Price
 from relet.rules.limits.limits import QueueRule
 from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import DAY, SECOND

@@ -14,15 +14,14 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.formats.duration import exact_us, format_us, to_bytes, to_us
-from relet.formats.encryption_keys import is_function_reference, keys_setting, parse_key
+from relet.formats.envelope import is_function_reference, keys_setting, parse_key
 from relet.formats.names import WORKER_BYTES, queue_name, worker_name
 from relet.formats.redact import HIDDEN, redact_url
 from relet.formats.textsafe import one_line, shown
 from relet.job.requirements import offers, parse
-from relet.rules.costs.prices import Price, parse_price
+from relet.rules.costs.costs import Price, parse_price
 from relet.rules.limits.limits import QueueRule, format_rule, parse_rule, rule_of
-from relet.rules.webhooks.webhook import checked_secret
-from relet.rules.webhooks.webhook_address import parse_networks
+from relet.rules.webhooks.webhook import checked_secret, parse_networks
 from relet.runtime.platform.host import node_name
 
 _MAX_SHARE = 10_000

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relet.rules.costs.prices import parse_price
+from relet.rules.costs.costs import parse_price
 from relet.rules.limits.limits import parse_rule
 from relet.runtime.clock import DAY, MINUTE, MS, SECOND
 from relet.settings import kinds

@@ -62,7 +62,7 @@ def _dump_postgres(url: str, target: Path) -> None:
     from psycopg.conninfo import make_conninfo
 
     from relet.store.postgres.address import Address
-    from relet.store.postgres.failures import translate
+    from relet.store.postgres.connection import translate
     from relet.store.postgres.hosts import primary_of
 
     program = which("pg_dump")

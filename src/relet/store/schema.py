@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from relet.store.db.migrate import Report, SchemaStep, newest, pending
+from relet.store.db.tables import Report, SchemaStep, newest, pending
 from relet.store.open import is_cluster, is_postgres, open_store, require_psycopg
 
 

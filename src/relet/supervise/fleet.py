@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from selectors import EVENT_READ, BaseSelector
@@ -23,7 +24,9 @@ from relet.runtime.clock import SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
-from relet.supervise.lifecycle import (
+from relet.supervise.program import EXIT_CONFIG_ERROR, EXIT_UNFINISHED, Program, ProgramKind
+from relet.supervise.record import ProcessRecord
+from relet.supervise.slot import (
     Action,
     EmitEvent,
     EndGrace,
@@ -32,15 +35,13 @@ from relet.supervise.lifecycle import (
     Replaced,
     SendOrder,
     Signal,
+    Slot,
+    SlotState,
     StopCommand,
 )
-from relet.supervise.memory import ProcessUsage, oom_kills, usage
-from relet.supervise.program import EXIT_CONFIG_ERROR, EXIT_UNFINISHED, Program, ProgramKind
-from relet.supervise.record import ProcessRecord
-from relet.supervise.rolling import RollingReload
-from relet.supervise.slot import Slot, SlotState
 from relet.supervise.systemd import SupervisorState
-from relet.work.supervised.protocol import Died, Phase, Weigh, reports
+from relet.work.executors.guard import descendants
+from relet.work.supervised.client import Died, Phase, Weigh, reports
 from relet.work.system.host import host_name
 from relet.work.system.server_socket import listen
 
@@ -465,3 +466,112 @@ def _usage_sample(before: UsageSample | None, current_usage: ProcessUsage, now: 
     return UsageSample(
         now, current_usage, max(0.0, 100 * spent_us / (now - before.at)) if before and now > before.at else 0.0
     )
+
+
+# Track a rolling reload, which replaces the supervised processes one or a few at a time.
+#
+# The reload is aborted as soon as a new process fails to become ready. This module does no I/O.
+
+
+class RollingReload:
+    """The progress of a rolling reload. It chooses the next process to replace, and records each result."""
+
+    def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
+        """Prepare a rolling reload of supervised processes.
+
+        `slots` maps the name of each process to a concurrency limit. For example, {"worker-1": 2} reloads worker-1 only
+        when fewer than two processes are reloading. When the reload is over, the caller must call
+        `on_done(self.error)`.
+        """
+        self._remaining = dict(slots)
+        self._in_progress: set[str] = set()
+        self._first_finished = False
+        """True once the reload has replaced its first process. Only then may it replace several at a time."""
+        self.reason = reason
+        self.on_done = on_done
+        self.error = ""
+        """The reason why the reload was aborted, or empty."""
+
+    @property
+    def is_over(self) -> bool:
+        return not self._in_progress and (not self._remaining or bool(self.error))
+
+    def next(self) -> str | None:
+        """Return the name of the next supervised process to replace, or None if none may be replaced now."""
+        name, max_parallel = next(iter(self._remaining.items()), ("", 0))
+        if not name or self.error or len(self._in_progress) >= (max_parallel if self._first_finished else 1):
+            return None
+        del self._remaining[name]
+        self._in_progress.add(name)
+        return name
+
+    def finish_slot(self, name: str, error: str) -> None:
+        """Record the result of replacing one supervised process.
+
+        `error` is empty on success, or else describes the failure.
+        """
+        if name not in self._in_progress:
+            return
+        self._in_progress.remove(name)
+        self._first_finished = True
+        if error and not self.error:
+            skipped = f"; {', '.join(self._remaining)} not reloaded" if self._remaining else ""
+            self.error = f"{name}: {error}{skipped}"
+
+
+# Measure the memory and CPU time that a process and its descendants use.
+
+
+OOM_COUNTER_FILES = ("/sys/fs/cgroup/memory.events", "/proc/vmstat")
+"""The files in which the kernel counts out-of-memory kills, first for the container and then for the host."""
+
+
+class ProcessUsage(NamedTuple):
+    """A process's current memory use and the CPU time that it has used since it started."""
+
+    rss_bytes: int
+    cpu_us: int
+
+
+def usage(pid: int) -> ProcessUsage | None:
+    """Return the usage of a process and its descendants, or None if the host does not provide it.
+
+    Memory that these processes share is counted once if the kernel reports proportional set sizes.
+    """
+    family = descendants(pid)
+    if not family:
+        return _own_usage(pid)
+    usages = [used for member in (pid, *family) if (used := _own_usage(member)) is not None]
+    shares = [share for member in (pid, *family) if (share := _proportional_size(member)) is not None]
+    if not usages:
+        return None
+    rss = sum(shares) if len(shares) == len(usages) else sum(used.rss_bytes for used in usages)
+    return ProcessUsage(rss, sum(used.cpu_us for used in usages))
+
+
+def _own_usage(pid: int) -> ProcessUsage | None:
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return None
+    ticks = int(fields[11]) + int(fields[12])
+    return ProcessUsage(int(fields[21]) * os.sysconf("SC_PAGESIZE"), ticks * SECOND // os.sysconf("SC_CLK_TCK"))
+
+
+def _proportional_size(pid: int) -> int | None:
+    """Return the proportional set size in bytes, in which memory that two processes share counts half for each."""
+    with suppress(OSError):
+        for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+            if line.startswith("Pss:"):
+                return int(line.split()[1]) * 1024
+    return None
+
+
+def oom_kills() -> int:
+    """Return the number of processes that the kernel has killed for lack of memory, or 0 if that is not available."""
+    for file in OOM_COUNTER_FILES:
+        with suppress(OSError):
+            for line in Path(file).read_text().splitlines():
+                if line.startswith("oom_kill "):
+                    return int(line.split()[1])
+    return 0

@@ -11,7 +11,6 @@ With pytest, `relet_test` is also a fixture: `t = relet_test(app)`. Jobs run one
 arguments are decoded, and their results are checked and stored, by the same code as in a real worker.
 """
 
-from relet.testing.harness import Harness, inline, relet_test
-from relet.testing.job_search import Result
+from relet.testing.harness import Harness, Result, inline, relet_test
 
 __all__ = ["Harness", "Result", "inline", "relet_test"]

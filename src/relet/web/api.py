@@ -6,7 +6,7 @@ Responses are JSON, and errors are `application/problem+json`.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import cache
 from hashlib import blake2b
 from itertools import groupby
@@ -17,12 +17,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.codec import decode_object_exactly
+from relet.codec import decode_object_exactly, refuse
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import convert_input
 from relet.web.auth import Auth
 from relet.web.paths import decode_path_params
-from relet.web.payload_size import PAYLOAD_FIELDS, refuse_large_payload
 from relet.web.perform import perform
 from relet.web.problem import MEDIA_TYPE, HttpProblem, invalid
 from relet.web.request_pool import RequestPool
@@ -152,3 +151,36 @@ def problem_response(request: Request, problem: HttpProblem) -> Response:
     """Return the `application/problem+json` response for an error."""
     problem = problem.for_caller(request.scope)
     return Response(problem.body(request.url.path), problem.status, problem.headers, MEDIA_TYPE)
+
+
+# Refuse an oversized payload before it is parsed, which takes many times its size in memory.
+
+
+PAYLOAD_FIELDS = ("args", "patch", "value")
+"""The fields of the API's requests that hold a job's arguments or an event's value."""
+
+
+async def refuse_large_payload(request: Request, max_bytes: int, fields: Collection[str] = ()) -> None:
+    """Raise PayloadError if one of these fields of a JSON body, or else the whole body, is far above `max_bytes`.
+
+    The exact size is checked later, because a value can become shorter when it is encoded again.
+    """
+    body = (await request.body()).removeprefix(codecs.BOM_UTF8)
+    if len(body) <= 2 * max_bytes:
+        return
+    try:
+        members = msgspec.json.decode(body, type=dict[str, msgspec.Raw]) if fields else {"body": body}
+        sizes = {name: _least_size(bytes(text)) for name, text in members.items() if not fields or name in fields}
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return  # The parser reports this error.
+    for name, size in sizes.items():
+        if size > 2 * max_bytes:
+            advice = "store the data elsewhere and pass a reference to it"
+            refuse(
+                f"the request's {name}", "", f"it is {size:,} bytes of JSON, and {max_bytes:,} is the limit; {advice}"
+            )
+
+
+def _least_size(text: bytes) -> int:
+    """Return the size of JSON text without whitespace. An escaped character of six bytes counts as one."""
+    return len(msgspec.json.format(text, indent=-1)) - 5 * text.count(b"\\u")

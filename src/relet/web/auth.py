@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hmac
 import inspect
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -22,9 +23,7 @@ from relet.operations.visitor import Role, Visitor
 from relet.runtime.clock import SECOND, Clock, secret
 from relet.runtime.events import Emitter, silent
 from relet.store.port.store import Store
-from relet.web.forwarding import is_local
-from relet.web.login_throttle import LoginThrottle
-from relet.web.paths import cookie_path
+from relet.web.paths import cookie_path, is_local
 from relet.web.problem import (
     AUTHENTICATED,
     PROXY_NOTICE,
@@ -291,3 +290,37 @@ def _is_cross_site(request: Request) -> bool:
     forwarded_host = request.headers.get("x-forwarded-host", "").partition(",")[0].strip()
     host = request.headers.get("host", "")
     return origin.rpartition("://")[2] not in (host, forwarded_host or host)
+
+
+# Rate limiting for failed sign-in attempts.
+
+
+WINDOW_US = 60 * SECOND
+MAX_FAILURES = 10
+"""The number of failed attempts that one address may make within the window."""
+MAX_ADDRESSES = 10_000
+"""The number of addresses that are tracked. The address whose last failure is oldest is dropped first."""
+
+
+class LoginThrottle:
+    """Counts failed sign-in attempts by client address. Only failures count, so a valid token is never locked out."""
+
+    def __init__(self, max_failures: int = MAX_FAILURES, window_us: int = WINDOW_US) -> None:
+        self._max_failures = max_failures
+        self._window_us = window_us
+        self._failures: OrderedDict[str, list[int]] = OrderedDict()
+
+    def wait_us(self, address: str, now: int) -> int:
+        """Return how many microseconds this address must wait, or 0 if it may try now."""
+        recent = self._recent_failures(address, now)
+        return 0 if len(recent) < self._max_failures else recent[0] + self._window_us - now
+
+    def record_failure(self, address: str, now: int) -> None:
+        """Record a failed attempt from this address."""
+        self._failures[address] = [*self._recent_failures(address, now), now][-self._max_failures :]
+        self._failures.move_to_end(address)
+        while len(self._failures) > MAX_ADDRESSES:
+            self._failures.popitem(last=False)
+
+    def _recent_failures(self, address: str, now: int) -> list[int]:
+        return [at for at in self._failures.get(address, ()) if at > now - self._window_us]

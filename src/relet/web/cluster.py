@@ -10,7 +10,7 @@ from starlette.routing import Route
 
 from relet.errors import StoreError
 from relet.operations.cluster import health, health_at
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.web.auth import Auth
 from relet.web.request_pool import RequestPool
 

@@ -11,12 +11,12 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from relet.app.watch import JobEvent, JobWatcher
+from relet.app.handles import JobEvent, JobWatcher
 from relet.errors import ReletError
 from relet.formats.redact import redact
 from relet.operations import flows, jobs
 from relet.operations.selection import require_job
-from relet.records.output import redact_data, to_output
+from relet.records.record import redact_data, to_output
 from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.api import ROOT

@@ -12,9 +12,9 @@ from urllib.parse import quote, urlsplit
 from relet.formats.duration import format_us
 from relet.formats.ids import SHOWN_DIGITS
 from relet.formats.moment import from_at
-from relet.job.priority import priority_name
+from relet.job.job import priority_name
 from relet.records import formatting
-from relet.records.output import compact
+from relet.records.record import compact
 from relet.rules.costs.costs import is_money, money_text
 from relet.rules.limits.customer import CUSTOMER_ARGUMENTS
 from relet.rules.monitoring.search import quoted

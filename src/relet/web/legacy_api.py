@@ -19,25 +19,24 @@ from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.operations.dead import MAX_COUNT, require_dead_letter
 from relet.operations.doctor.health import health_of
+from relet.operations.matching import count_dead, scan_dead
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import convert_input
 from relet.operations.registry import BY_NAME
-from relet.operations.scan import count_dead, scan_dead
 from relet.operations.selection import require_job
 from relet.operations.status import read_status
 from relet.operations.visitor import Visitor
 from relet.records.dead import DeadJob
 from relet.records.health import Health
 from relet.records.jobs import JobInfo
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import DeadFilter, DeadRow, JobRow, SessionRow
 from relet.store.port.store import Store
 from relet.web import perform
-from relet.web.api import JSON, KEY_HEADER, json_body, media_type_of
+from relet.web.api import JSON, KEY_HEADER, json_body, media_type_of, refuse_large_payload
 from relet.web.auth import Auth
-from relet.web.payload_size import refuse_large_payload
 from relet.web.problem import invalid
 from relet.web.request_pool import RequestPool
 

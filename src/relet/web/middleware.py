@@ -7,12 +7,13 @@ from contextlib import AbstractContextManager, nullcontext
 from urllib.parse import urlsplit
 
 from starlette.datastructures import Headers, MutableHeaders
+from starlette.middleware.gzip import GZipMiddleware
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from relet.runtime.events import Emitter, silent
-from relet.web.forwarding import is_local
-from relet.web.paths import encoded_path, with_mount_point
+from relet.web.pages.page import ROOT
+from relet.web.paths import encoded_path, is_local, with_mount_point
 from relet.web.problem import MEDIA_TYPE, HttpProblem, too_large
 
 ERROR_HANDLED = "relet.error_handled"
@@ -156,3 +157,23 @@ def _add_default_headers(headers: MutableHeaders) -> None:
 async def _send_problem(problem: HttpProblem, scope: Scope, receive: Receive, send: Send) -> None:
     response = Response(problem.body(scope["path"]), problem.status, problem.headers, MEDIA_TYPE)
     await response(scope, receive, send)
+
+
+# Compress the dashboard's pages, style sheets and scripts.
+
+
+class CompressMiddleware:
+    """Middleware that compresses dashboard responses with gzip.
+
+    Responses to cross-site requests stay uncompressed, to prevent the BREACH attack. A page contains both the CSRF
+    token and text from its URL. Another site could vary that text and work out the token from the compressed length.
+    """
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._plain = app
+        self._compressed = GZipMiddleware(app, compresslevel=4)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        is_dashboard = scope["type"] == "http" and ROOT in scope["path"]
+        may_compress = is_dashboard and Headers(scope=scope).get("sec-fetch-site", "none") in ("none", "same-origin")
+        await (self._compressed if may_compress else self._plain)(scope, receive, send)

@@ -19,7 +19,7 @@ from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.perform import check_permission
 from relet.operations.perform import perform as run_audited
 from relet.operations.visitor import Visitor
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.problem import HttpProblem, invalid

@@ -5,25 +5,27 @@ All values are HTML-escaped, and secrets in the displayed data are redacted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from functools import cache, partial
 from typing import Any, cast
+from urllib.parse import urlencode
 from uuid import UUID
 
-from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
+from jinja2 import Environment, PackageLoader, StrictUndefined, Undefined, pass_context
 from jinja2.runtime import Context
+from markupsafe import Markup, escape
+from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
-from relet.errors import UsageError
-from relet.formats.localtime import zone_of
-from relet.records.output import to_output
-from relet.records.record import Record
+from relet.errors import PayloadError, UsageError
+from relet.formats.cron import zone_of
+from relet.formats.redact import redact
+from relet.records.record import Record, to_output
 from relet.web import assets
 from relet.web.filters import FILTERS, TIME_ZONE_FILTERS
-from relet.web.refusal import NO_REFUSAL
-from relet.web.sorting import sorter
+from relet.web.problem import HttpProblem
 
 THEME_COOKIE = "relet_theme"
 DENSITY_COOKIE = "relet_density"
@@ -153,3 +155,132 @@ def templates() -> Environment:
     )
     cast("dict[str, Any]", environment.globals).update(sorter=sorter, refusal=NO_REFUSAL)
     return environment
+
+
+# A refused form submission, from which the templates take the user's input and the error.
+#
+# Every template has the variable `refusal`. A form gets its state with `{% set f = refusal.form("queues.pause") %}`,
+# and passes that to the macros `field` and `error` of `parts.html`.
+
+
+class FormState:
+    """The input and the error of one form. Both are empty unless the form was refused."""
+
+    def __init__(self, values: FormData, error: Exception | None = None) -> None:
+        self.values = values
+        self.is_refused = error is not None
+        self.has_invalid_field = False
+        self.message = redact(error.detail if isinstance(error, HttpProblem) else str(error or ""))
+        self._error = error
+
+    def check(self, field: str, label: str) -> bool:
+        """Return whether the error is about `field`. If it is, `message` starts with `label` from now on."""
+        error = self._error
+        if self.has_invalid_field or not isinstance(error, UsageError) or field != _field_of(error):
+            return False
+        self.has_invalid_field = True
+        self.message = f"{label}: {redact(error.field_message) or self.message}"
+        return True
+
+
+_UNTOUCHED = FormState(FormData())
+
+
+class Refusal:
+    """A submission of `values` to `action` that failed with `error`. It serves for one rendering of a page.
+
+    `action` is the name of an operation, "filter" for a page's filter form, or "looks" for the display settings.
+    """
+
+    def __init__(self, action: str, values: FormData, error: Exception | None) -> None:
+        self.values = values
+        self.is_shown = False
+        """Whether the page has the submitted form. A job that has started, for example, no longer offers to snooze."""
+        self._action = action
+        self._error = error
+
+    def form(self, *actions: str, when: bool = True) -> FormState:
+        """Return the state of a form that submits to one of `actions`.
+
+        Only the first matching form gets the error. `when` distinguishes forms of one page that have the same action.
+        """
+        if self.is_shown or self._action not in actions or not when:
+            return _UNTOUCHED
+        self.is_shown = True
+        return FormState(self.values, self._error)
+
+
+NO_REFUSAL = Refusal("", FormData(), None)
+
+
+def _field_of(error: UsageError) -> str:
+    return error.field or ("args" if isinstance(error, PayloadError) else "")
+
+
+# Sort a dashboard table by the column whose heading the user has clicked. The choice is kept in the page's URL.
+#
+# A template creates a `TableSorter`, draws each sortable heading with `th`, and then passes its rows through `rows`.
+# The URL names a column only by its heading, so a user cannot sort by data that the page does not show.
+
+
+class TableSorter:
+    """The sortable headings of one table, and the sort order that the page's URL selects."""
+
+    def __init__(self, context: Context) -> None:
+        self._environment = context.environment
+        choice: str = context["query"].get("sort", "")
+        self._heading = choice.removeprefix("-")
+        self._descending = choice.startswith("-")
+        others = {name: value for name, value in context["query"].items() if name not in ("sort", "zone")}
+        self._address = escape(
+            f"{context['root']}{context['here'].partition('?')[0]}?{urlencode({**others, 'sort': ''})}"
+        )
+        self._path: list[Any] = []
+        self._numeric = False
+        self._reverse = False
+
+    def th(
+        self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False, age: bool = False
+    ) -> Markup:
+        """Return a clickable table heading that sorts the rows by one value of each row.
+
+        - `path` leads from a row to that value, one attribute, key or index at a time. If an element of `path` is a
+          mapping, the value reached so far is looked up in that mapping.
+        - `kind` is the heading's CSS class. A right-aligned column ("r") sorts in descending order on the first click.
+        - `numeric` compares amounts that are stored as text by their numeric value.
+        - `age` is for a timestamp that is displayed as an age. The earliest time then counts as the largest.
+        """
+        name = "".join(letter for letter in label.lower() if letter.isalnum())
+        descending = kind == "r"
+        state = ""
+        if name == self._heading:
+            self._path = list(path)
+            self._numeric = numeric
+            self._reverse = self._descending != age
+            descending = not self._descending
+            state = f' aria-sort="{"descending" if self._descending else "ascending"}"'
+        link = f'<a class="sort" href="{self._address}{"-" if descending else ""}{name}">{escape(label)}</a>'
+        return Markup(f'<th class="{kind}"{state}>{link}</th>')
+
+    def rows(self, rows: Iterable[Any]) -> Iterable[Any]:
+        """Return the rows in the selected order. Rows without a value come last in both directions."""
+        if not self._path:
+            return rows
+        keyed = [(self._key(row), row) for row in rows]
+        known = sorted((pair for pair in keyed if pair[0] is not None), key=lambda pair: pair[0], reverse=self._reverse)
+        return [row for _, row in known] + [row for key, row in keyed if key is None]
+
+    def _key(self, value: Any) -> Any:
+        for step in self._path:
+            value = self._environment.getitem(value, step) if isinstance(step, (str, int)) else step.get(value)
+            if value is None or isinstance(value, Undefined):
+                return None
+        if self._numeric:
+            return float(value)
+        return value.casefold() if isinstance(value, str) else value
+
+
+@pass_context
+def sorter(context: Context) -> TableSorter:
+    """Return a sorter for one table of the page that is being rendered."""
+    return TableSorter(context)

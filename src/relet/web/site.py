@@ -31,9 +31,8 @@ from relet.runtime.events import Emitter, silent
 from relet.web import cluster, inbound, legacy_api, login, metrics
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify
-from relet.web.compress import CompressMiddleware
 from relet.web.events import EventStreams
-from relet.web.middleware import ERROR_HANDLED, GuardMiddleware
+from relet.web.middleware import ERROR_HANDLED, CompressMiddleware, GuardMiddleware
 from relet.web.openapi import describe, servers_at
 from relet.web.pages import routes as pages
 from relet.web.pages.layout import error_page, is_page

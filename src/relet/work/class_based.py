@@ -26,7 +26,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
-from relet.app.tasks.atomic_options import is_atomic_attribute
+from relet.app.tasks.atomic import is_atomic_attribute
 from relet.app.tasks.declare import import_path
 from relet.app.tasks.limit import Limit
 from relet.app.tasks.options import CallOptions, TaskOptions
@@ -40,8 +40,7 @@ from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.schedules.schedule import Schedule
 from relet.runtime.clock import SECOND
 from relet.settings import longest_heartbeat
-from relet.work.status import WorkerStatus
-from relet.work.worker import Worker
+from relet.work.worker import Worker, WorkerStatus
 
 if TYPE_CHECKING:
     from relet.app import App

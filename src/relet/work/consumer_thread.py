@@ -22,8 +22,7 @@ from relet.runtime.events import Emitter, ignore
 from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.adapters import claims_ahead_key
-from relet.store.port.notifier import Notifier
-from relet.store.port.store import Store
+from relet.store.port.store import Notifier, Store
 from relet.store.port.values import TurnResult
 from relet.work.activity_log import ActivityLog
 from relet.work.chunk_fill import fill_chunk
@@ -39,6 +38,7 @@ from relet.work.claiming.actions import (
     FillChunk,
     HandOver,
     ListClaims,
+    Part,
     Probe,
     ReportGathering,
     ReportOutcomes,
@@ -48,13 +48,11 @@ from relet.work.claiming.actions import (
     Turn,
 )
 from relet.work.claiming.ahead import ClaimsAhead
-from relet.work.claiming.bisection import Part
 from relet.work.claiming.consumer import Consumer
 from relet.work.claiming.update_buffer import NO_UPDATES, LineKey
 from relet.work.connection import WorkerConnection
 from relet.work.runs.events import report_unsuccessful_runs
-from relet.work.runs.flow_acks import acknowledge, may_wake_flows
-from relet.work.runs.runner import Runner, SettledElsewhere
+from relet.work.runs.runner import Runner, SettledElsewhere, acknowledge, may_wake_flows
 from relet.work.runs.stats import CLAIMED, DELAYED
 from relet.work.system.wakeup import Wake
 

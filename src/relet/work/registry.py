@@ -11,9 +11,9 @@ from relet.app.tasks.awaitables import with_awaited_result
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.task import AnyTask
 from relet.introspection.logging import add_to_log_records
-from relet.job.flow_versions import version_offers
 from relet.job.lateness import StartLimits
 from relet.job.outcome import Ended, Outcome
+from relet.job.requirements import version_offers
 from relet.job.settlement import Policy
 from relet.logs.job_context import job_fields
 from relet.store.connections.current import RUNNING

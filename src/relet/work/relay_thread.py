@@ -20,7 +20,7 @@ from relet.store.db.call_timer import REPLY_TIMEOUT_US
 from relet.store.external_tx.application import ApplicationDatabase, Sql
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.store.external_tx.location import StoreLocation
-from relet.store.port.outbox import Obstacle, OutboxStall
+from relet.store.port.inbox import Obstacle, OutboxStall
 from relet.store.shared import SharedStore
 
 POLL_US = 200 * MS

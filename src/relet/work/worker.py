@@ -10,16 +10,21 @@ or uses up one of its attempts.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from threading import Event
+from types import TracebackType
+from typing import Protocol, Self
 from uuid import UUID
 
+from relet.app.tasks.hooks import Around
 from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
 from relet.formats.duration import MAX_US, Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
-from relet.maintain.declarations import declare
+from relet.maintain.declarations import DeclaringApp, declare
 from relet.maintain.late_jobs import EndLateJobs
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.runner import MaintenanceRunner
@@ -43,30 +48,63 @@ from relet.work.claiming.config import lease_process_config, refuse_too_few_conn
 from relet.work.claiming.consumer import Consumer
 from relet.work.cleanup.libraries import protect_async_engines
 from relet.work.consumer_thread import ConsumerThread
-from relet.work.context_manager import WorkerContextManager
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.process_pool import ProcessPool
 from relet.work.executors.thread_pool import ThreadPool
 from relet.work.heartbeat import Heartbeat
 from relet.work.heartbeat_thread import HeartbeatThread
-from relet.work.lease_expiry import LeaseExpiry
 from relet.work.maintenance import MaintenanceTaskFactory, WorkerParts, downtime_tracker, maintenance_tasks
-from relet.work.registry import local_tasks
-from relet.work.relay_thread import relay_threads
+from relet.work.registry import Registry, local_tasks
+from relet.work.relay_thread import RelayApp, relay_threads
 from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.run import Run, RunStop
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.stats import WorkerRunStats
 from relet.work.signals import refuse_late_monkey_patching
-from relet.work.status import NOT_STARTED, WorkerStatus, ailments
 from relet.work.system.host import cpu_us
 from relet.work.system.lease_process import LeaseProcess
 from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.task_lookup import adapter_of_task, check_tasks, refuse_while_importing
-from relet.work.watchdog import Watchdog
+from relet.work.watchdog import LeaseExpiry, Watchdog
 from relet.work.webhooks.worker import WebhookWorker
-from relet.work.worker_app import WorkerApp
+
+# Support for using a worker as a context manager, in synchronous and asynchronous code.
+
+
+class WorkerContextManager(Protocol):
+    """A mixin that starts a worker on entering `with` or `async with`, and drains it and waits for it on exit."""
+
+    def start(self) -> None:
+        """Start the worker in the background."""
+        ...
+
+    def drain(self) -> None:
+        """Stop claiming jobs, and shut down when the running jobs have finished."""
+        ...
+
+    def wait(self) -> bool:
+        """Block until the worker has shut down."""
+        ...
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        self.drain()
+        self.wait()
+
+    async def __aenter__(self) -> Self:
+        await asyncio.to_thread(self.start)
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
+    ) -> None:
+        self.drain()
+        await asyncio.to_thread(self.wait)
+
 
 STOP_US = SECOND
 """The time that runs get to react to a stop request during shutdown, before their jobs are requeued."""
@@ -608,3 +646,86 @@ class Worker(WorkerContextManager):
         threads has died.
         """
         return self.status().healthy
+
+
+# What a worker needs from its app, which it cannot import.
+
+
+class WorkerApp(DeclaringApp, RelayApp, Protocol):
+    """The parts of an app that a worker uses."""
+
+    @property
+    def tasks(self) -> Registry: ...
+    @property
+    def _hooks(self) -> Around: ...
+
+    def open_store(self) -> Store:
+        """Open a new connection to the store."""
+        ...
+
+    def _pin_store(self, worker: object) -> Callable[[], None]:
+        """Keep the app on its store until the returned function is called."""
+        ...
+
+
+# The status and health that a worker reports about itself.
+
+
+MIN_STALL_US = 3 * SECOND
+MAX_STALL_US = 60 * SECOND
+"""The upper bound on how long a worker may be stalled before it counts as unhealthy.
+
+The actual limit is the lease duration, clamped between `MIN_STALL_US` and this value.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerStatus:
+    """A snapshot of a worker's state and health."""
+
+    worker_id: str
+    is_running: bool
+    active_jobs: int
+    max_concurrent_jobs: int
+    lease_duration_seconds: float
+    active_job_ids: tuple[UUID, ...]
+    is_draining: bool
+    holds_lease: bool
+    healthy: bool
+    ailments: tuple[str, ...]
+    """The reasons why the worker is unhealthy: "store" (no reply), "lease" (no lease), "loop" (event loop blocked) or
+    "thread" (an internal thread has died).
+    """
+    jobs_completed: int
+    jobs_failed: int
+    abandoned: int
+    """The number of runs since the start that ignored a request to stop. Their threads may still be running."""
+    session_id: bytes
+    """The id under which the worker is currently registered in the store, or empty if it is not registered."""
+    asked: str
+    """The command that an operator has sent to the worker: "drain", "stop", or empty if there was none."""
+    standby: bool
+    """True while the worker is the passive member of an active/standby group, and so claims no jobs."""
+    lag_seconds: float
+    """How long the most recently claimed job waited in its queue, or 0 if the last poll found no job."""
+    lease_age_seconds: float | None
+    """The time since the lease was last renewed, or None if the worker has no lease."""
+
+
+NOT_STARTED = (False, False, True, (), 0, 0, 0, b"", "", False, 0.0, None)
+"""The status of a worker that has not started: values for `WorkerStatus.is_draining` and all later fields."""
+
+
+def ailments(
+    started_at: int, now: int, consumer_thread: ConsumerThread, heartbeat_thread: HeartbeatThread, loop: LoopExecutor
+) -> tuple[str, ...]:
+    """Return the names of the health checks that a running worker fails. The result is empty if it is healthy."""
+    heartbeat = heartbeat_thread.heartbeat
+    limit_us = min(max(heartbeat.lease_us, MIN_STALL_US), MAX_STALL_US)
+    checks: Mapping[str, bool] = {
+        "store": consumer_thread.unanswered_us(now) > limit_us,
+        "lease": now - max(started_at, heartbeat.deadline) > limit_us,
+        "loop": loop.blocked_us(now) > limit_us,
+        "thread": not (consumer_thread.alive and heartbeat_thread.alive),
+    }
+    return tuple(name for name, failed in checks.items() if failed)

@@ -30,7 +30,7 @@ def clock() -> ManualClock:
 @pytest.fixture
 def app(tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
     # A caller that stops waiting for the background thread gets no trial call, and does not see the latest state.
-    monkeypatch.setattr("relet.app.admin.breaker_calls.WRITER_TIMEOUT_S", 100)
+    monkeypatch.setattr("relet.app.admin.breakers.WRITER_TIMEOUT_S", 100)
     put_database(tmp_path / "jobs.db")
     made = App(f"sqlite:///{tmp_path}/jobs.db", clock=clock)
     yield made
@@ -143,7 +143,7 @@ def test_using_a_breaker_does_not_hang_while_the_caller_holds_the_database_write
 ):
     app.open()
     with closing(app.open_store()) as held, held._db.write(), monkeypatch.context() as patch:  # type: ignore[attr-defined]  # a transaction of the caller's own
-        patch.setattr("relet.app.admin.breaker_calls.WRITER_TIMEOUT_S", 0.01)
+        patch.setattr("relet.app.admin.breakers.WRITER_TIMEOUT_S", 0.01)
         fail(app)
         fail(app)
         with pytest.raises(BreakerOpen), app.breaker("stripe"):

@@ -11,7 +11,7 @@ import relet.context.prices
 from relet import App, Context, Price, Retry
 from relet.app.tasks.task import Task
 from relet.errors import UsageError
-from relet.rules.costs.prices import Tokens
+from relet.rules.costs.costs import Tokens
 from relet.settings import Settings
 from tests.app.work import work_off
 

@@ -13,7 +13,7 @@ import pytest
 
 from relet import App, Context, Fire, Retry, Routine
 from relet.app.admin.routines import RoutineStatus
-from relet.app.tasks.routine_options import RoutineOptions
+from relet.app.tasks.routine import RoutineOptions
 from relet.clock import MINUTE, SystemClock
 from relet.errors import DefinitionError, Refused, UsageError
 from relet.testing import relet_test

@@ -1,7 +1,7 @@
 """A new option fails these tests until it is decided whether flow steps and routines support it."""
 
 from relet.app.tasks.options import CallSpec, TaskOptions, TaskSpec
-from relet.app.tasks.routine_options import RoutineOptions
+from relet.app.tasks.routine import RoutineOptions
 from relet.work.flows.prepare import STEP_OPTIONS
 
 NEEDS_A_JOB = {

@@ -13,7 +13,7 @@ from relet.app.tasks.options import CallSpec, apply_call_options
 from relet.app.tasks.task import build_job
 from relet.errors import DefinitionError
 from relet.job.job import Options
-from relet.job.retry import Retry
+from relet.job.settlement import Retry
 from relet.testing import Harness, relet_test
 from tests.work.flows.conftest import BedHarness, flows_postgres
 

@@ -125,7 +125,7 @@ def test_wasm_component_receives_arguments_and_produces_a_result_and_log_lines(a
 def test_wasm_component_raises_an_error_when_it_fails_or_exceeds_a_limit(
     app, tmp_path, monkeypatch, body, error, message
 ):
-    monkeypatch.setattr("relet.app.wasm.component.MAX_POLLABLES", 50)
+    monkeypatch.setattr("relet.app.wasm.command.MAX_POLLABLES", 50)
     with pytest.raises(error, match=message):
         app.wasm(component(tmp_path, body), fuel=10**7, memory=16 * 65536)(anything)()
 

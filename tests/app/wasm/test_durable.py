@@ -7,7 +7,7 @@ import pytest
 
 from relet import App, Context, Flow, Reject
 from relet.errors import DefinitionError, JobFailed, ModuleFailed
-from relet.records.output import to_output
+from relet.records.record import to_output
 from tests.app.wasm.wat import SPIN, module, out, put, status
 
 IMPORTS = """(import "relet" "call" (func $call (param i32 i32 i32 i32) (result i32)))

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from relet import App, Reject
-from relet.app.wasm.wasi import LINE_BYTES, Streams
+from relet.app.wasm.sandbox import LINE_BYTES, Streams
 from relet.errors import ModuleFailed
 from relet.settings import Settings
 from tests.app.wasm.wat import err, module, out, status

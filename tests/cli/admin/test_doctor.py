@@ -15,11 +15,10 @@ from relet.clock import HOUR, SECOND, SystemClock
 from relet.job.job import NewJob, Options
 from relet.operations.doctor import host
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
-from relet.operations.doctor.examine import read_doctor_input
+from relet.operations.doctor.examine import check_problems, check_queue_limit_names, read_doctor_input
 from relet.operations.doctor.findings import DoctorInput
-from relet.operations.doctor.problems import check_problems, check_queue_limit_names
 from relet.operations.problems.find import MAX_PER_KIND
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.records.status import Finding
 from relet.rules.limits.limits import rule_of
 from relet.rules.schedules.recurrence import Recurrence

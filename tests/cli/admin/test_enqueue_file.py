@@ -11,7 +11,7 @@ import pytest
 
 from relet import App
 from relet.cli.admin import enqueue_file
-from relet.cli.admin.argument_file import read_rows
+from relet.cli.admin.enqueue_file import read_rows
 from relet.codec import Codec
 from tests.cli.conftest import Cli, CommandResult
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from relet.cli.admin.top import BY_LETTER
-from relet.cli.table import Style
+from relet.cli.output import Style
 from relet.clock import HOUR, SECOND
 from relet.records.schedules import FiringInfo, ScheduleStatus
 from relet.records.status import ScheduleCounts

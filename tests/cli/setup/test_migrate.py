@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.store.db import migrate
+from relet.store.db import tables
 from tests.cli.conftest import Cli
 
 
@@ -40,9 +40,9 @@ def test_apply_prints_one_line_for_an_empty_database(cli: Cli, tmp_path: Path) -
 @pytest.mark.slow
 def test_apply_names_each_step_of_an_upgrade(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"sqlite:///{tmp_path}/old.db"
-    *earlier, last = migrate.steps("sqlite")
+    *earlier, last = tables.steps("sqlite")
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(migrate, "steps", lambda _engine: earlier)
+        earlier_release.setattr(tables, "steps", lambda _engine: earlier)
         cli("migrate", "--url", url)
     done = cli("migrate", "--url", url)
     assert (done.out + done.err).splitlines() == [

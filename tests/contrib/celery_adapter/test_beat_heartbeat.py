@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from relet.clock import MINUTE, ManualClock
-from relet.contrib.celery.hosted.beat_heartbeat import BeatHeartbeat
+from relet.contrib.celery.hosted.adapter import BeatHeartbeat
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.waiting import until
 

@@ -10,7 +10,7 @@ from starlette.testclient import TestClient
 
 from relet.clock import DAY
 from relet.job.job import options_of
-from relet.operations import chord_summary
+from relet.operations import related_jobs
 from relet.rules.retention import Retention
 from relet.store.port.values import SessionInfo
 from relet.web.pages.page import ROOT
@@ -109,7 +109,7 @@ def test_pages_of_a_failed_chord_sum_it_up(shop, monkeypatch):
     sentence = f"3 of 4 succeeded, and {total.name} has not run."
     assert {summary(shop, job_id) for job_id in failed_chord} == {f": {sentence}"}
     assert {summary(shop, job_id) for job_id in others} == {""}
-    monkeypatch.setattr(chord_summary, "MAX_READ", 2)
+    monkeypatch.setattr(related_jobs, "MAX_READ", 2)
     assert {summary(shop, job_id) for job_id in failed_chord} == {f": at most {sentence}"}
 
 

@@ -14,7 +14,7 @@ from kombu.common import Broadcast
 from starlette.testclient import TestClient
 
 from relet.contrib.celery import Celery
-from relet.contrib.celery.limits import limits_of
+from relet.contrib.celery.jobs import limits_of
 from relet.contrib.celery.messages import unpack
 from relet.errors import PayloadError, UsageError
 from relet.web.pages.page import ROOT

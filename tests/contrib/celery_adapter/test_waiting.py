@@ -9,7 +9,7 @@ from celery.exceptions import TaskRevokedError
 from celery.exceptions import TimeoutError as CeleryTimeoutError
 from celery.result import ResultSet
 
-from relet.contrib.celery import waiting
+from relet.contrib.celery import backend
 from tests.contrib.celery_adapter.deployment import deployed, value
 from tests.support.proxy import PostgresProxy
 from tests.support.waiting import WAIT_SECONDS
@@ -17,8 +17,8 @@ from tests.support.waiting import WAIT_SECONDS
 
 @pytest.fixture(autouse=True)
 def small_polls(monkeypatch):
-    monkeypatch.setattr(waiting, "FRONT", 2)
-    monkeypatch.setattr(waiting, "SWEEP", 5)
+    monkeypatch.setattr(backend, "FRONT", 2)
+    monkeypatch.setattr(backend, "SWEEP", 5)
 
 
 def pending(shop, count):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.rules.costs.prices import Price, Tokens, find_price, parse_price, tokens_of
+from relet.rules.costs.costs import Price, Tokens, find_price, parse_price, tokens_of
 
 HAIKU = Price("0.25", "1.25")
 

@@ -4,8 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relet.rules.limits.keyed_limits import Candidate, GateKey, KeyedLimit, decide, in_lock_order, waiting_position
-from relet.rules.limits.limits import LimitTally, QueueRule, Rate
+from relet.rules.limits.limits import (
+    Candidate,
+    GateKey,
+    KeyedLimit,
+    LimitTally,
+    QueueRule,
+    Rate,
+    decide,
+    in_lock_order,
+    waiting_position,
+)
 
 MINUTE = 60_000_000
 NOW = 1_700_000_000_000_000

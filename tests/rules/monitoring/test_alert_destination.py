@@ -3,7 +3,7 @@
 import pytest
 
 from relet.errors import UsageError
-from relet.rules.monitoring.alert_destination import Destination, destination_of
+from relet.rules.monitoring.alerts import Destination, destination_of
 
 KEY = "R0uting" * 4 + "Key1"
 

@@ -5,7 +5,7 @@ from operator import attrgetter
 import pytest
 
 from relet.clock import MINUTE
-from relet.rules.monitoring.losses import CRITICAL_SHARE, Outcomes, lasting_loss
+from relet.rules.monitoring.health import CRITICAL_SHARE, Outcomes, lasting_loss
 
 NINE_IN_TEN = dict.fromkeys(range(7), (9, 1))
 

@@ -4,7 +4,7 @@ import inspect
 
 import pytest
 
-from relet.job.searchable import searchable, terms_of
+from relet.job.keys import searchable, terms_of
 from relet.rules.monitoring.search import Term
 
 

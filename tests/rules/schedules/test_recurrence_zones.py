@@ -13,8 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.formats.cron import parse
-from relet.formats.localtime import LocalTimes, offset_at, stretches, zone_of
+from relet.formats.cron import LocalTimes, offset_at, parse, stretches, zone_of
 from relet.rules.schedules.recurrence import Recurrence
 
 ZONES = (

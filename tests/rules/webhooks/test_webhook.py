@@ -23,14 +23,15 @@ from relet.rules.webhooks.webhook import (
     checked_secret,
     checked_url,
     headers,
+    is_allowed_address,
     live_secrets,
+    parse_networks,
     rotate_secrets,
     secret_of,
     signature,
     url_problem,
     webhook_of,
 )
-from relet.rules.webhooks.webhook_address import is_allowed_address, parse_networks
 
 raws = st.binary(min_size=24, max_size=64)
 

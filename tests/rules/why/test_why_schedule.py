@@ -14,7 +14,7 @@ from relet.rules.monitoring.run_conditions import Closed, LiveWorker, Pause
 from relet.rules.schedules.firing import ScheduleProgress
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
-from relet.rules.why.ordered import explain_origin
+from relet.rules.why.jobs import explain_origin
 from relet.rules.why.schedule import LastFiring, ScheduleDependency, ScheduleSituation, explain_schedule
 
 NOW = 1_700_000_000 * SECOND  # 2023-11-14 22:13:20 UTC

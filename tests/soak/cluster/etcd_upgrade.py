@@ -10,8 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from relet.store.cluster.config import NODES
-from relet.store.cluster.etcd_process import ETCD_VARIABLE, find_etcd
-from relet.store.cluster.etcd_versions import stored_versions, version_text
+from relet.store.cluster.etcd_process import ETCD_VARIABLE, find_etcd, stored_versions, version_text
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.obstacles import Obstacle
 from tests.store.cluster.helpers import advice, are_equal, enqueue, eventually, has_job, health_when, others

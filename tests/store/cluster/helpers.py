@@ -15,12 +15,12 @@ from relet.cli.exits import Exit
 from relet.errors import StoreError
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth
-from relet.store.cluster.advice import Advice
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.config import NODE_VARIABLE, NODES
 from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import NoAnswer
+from relet.store.cluster.node_status import Advice
 from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.replica import connect
 from relet.store.open import open_store

@@ -31,12 +31,11 @@ from relet.job.stored_texts import NODE_STARTING
 from relet.operations.status import read_status
 from relet.runtime.clock import secret
 from relet.store.cluster.folder import NodeState
-from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import REPLAY_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
 from relet.store.cluster.replica import Replica, connect
-from relet.store.cluster.store import ClusterInsights, ClusterStore
-from relet.store.db.migrate import SchemaStep, newest, steps
+from relet.store.cluster.store import ClusterInsights, ClusterStore, LeaseWatch
+from relet.store.db.tables import SchemaStep, newest, steps
 from relet.store.port.values import SessionInfo
 from tests.store.helpers import IDS, LEASE_US, Worker, put_new
 from tests.store.simulated_cluster import ClusterBed, SimulatedNode

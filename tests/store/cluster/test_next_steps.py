@@ -24,10 +24,10 @@ from msgspec.structs import replace
 from relet.cli.exits import Exit
 from relet.errors import StoreError
 from relet.operations.cluster import health_at
-from relet.store.cluster.advice import Advice
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.local import LocalCluster, NodeProcess, free_addresses
+from relet.store.cluster.node_status import Advice
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import poll_nodes, request_port_check
 from relet.store.open import open_store

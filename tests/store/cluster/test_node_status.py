@@ -9,10 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from relet.records.cluster import ClusterHealth
-from relet.store.cluster import advice
-from relet.store.cluster.advice import Advice
+from relet.store.cluster import node_status
 from relet.store.cluster.config import Cluster, Config
-from relet.store.cluster.node_status import build_status_report
+from relet.store.cluster.node_status import Advice, build_status_report
 from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus
 
@@ -93,7 +92,7 @@ def test_every_fix_that_the_health_report_suggests_is_tested_on_a_real_cluster()
 
 def test_all_cluster_health_advice_is_defined_in_enums():
     """A sentence that is yielded directly would escape the test above."""
-    for node in ast.walk(ast.parse(Path(advice.__file__).read_bytes())):
+    for node in ast.walk(ast.parse(Path(node_status.__file__).read_bytes())):
         if isinstance(node, ast.Yield):
             step = ast.unparse(node.value)
             assert "Advice." in step or "next_step" in step, f"Add a member to Advice for: {step}"

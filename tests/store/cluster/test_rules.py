@@ -4,10 +4,10 @@ import pytest
 
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.store.cluster.etcd import KeyEvent, KeyValue
-from relet.store.cluster.etcd_versions import MemberVersions, Version, version_conflict
-from relet.store.cluster.node.clock_check import ClockWatch
-from relet.store.cluster.node.writer_queue import WriterQueue
-from relet.store.cluster.reports import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
+from relet.store.cluster.etcd_log import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
+from relet.store.cluster.etcd_process import MemberVersions, Version, version_conflict
+from relet.store.cluster.node.monitor import ClockWatch
+from relet.store.cluster.node.state import WriterQueue
 
 
 @pytest.mark.parametrize(("revisions", "small", "large"), [((5, 9, 7), 5, 7), ((9, 7), 0, 7), ((9,), 0, 0)])

@@ -9,7 +9,7 @@ from relet.clock import DAY, SECOND
 from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
 from relet.job.outcome import Ended
 from relet.job.state import State
-from relet.store.port.dependencies import BatchRow
+from relet.store.port.rows import BatchRow
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import IDS, Worker, decide, new, news, put, put_new

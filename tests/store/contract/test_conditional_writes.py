@@ -5,7 +5,7 @@ import pytest
 from relet.clock import MINUTE, SECOND
 from relet.job.outcome import Ended
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.store.db.keyring import keyring_of
+from relet.store.db.cipher import keyring_of
 from relet.store.port.flows import StepRecord
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates

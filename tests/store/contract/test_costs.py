@@ -10,7 +10,7 @@ from relet.job.settlement import SettleAnswer
 from relet.rules.costs.costs import ONE
 from relet.runtime.clock import HOUR
 from relet.store.metrics.costs import ALL_TIME
-from relet.store.port.costs import CostFilter, CostRow
+from relet.store.port.metrics import CostFilter, CostRow
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.store.beds import BEGINNING, Bed

@@ -11,7 +11,7 @@ from relet.formats.envelope import key_of
 from relet.job.job import After, Options
 from relet.rules.limits.breaker import BreakerRule
 from relet.rules.why.jobs import explain
-from relet.store.db.keyring import keyring_of
+from relet.store.db.cipher import keyring_of
 from relet.store.db.secret_columns import TABLES
 from relet.store.db.statements import load
 from relet.store.port.store import Store

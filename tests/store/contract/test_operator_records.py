@@ -7,7 +7,7 @@ import pytest
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.job import After, Options
 from relet.job.state import State
-from relet.rules.monitoring.alert_destination import Destination
+from relet.rules.monitoring.alerts import Destination
 from relet.rules.monitoring.cause import cause_key
 from relet.store.port.admin import BulkItem, DeadLetterFacts, JobTies
 from relet.store.port.alerts import MAX_DELAY_US

@@ -4,7 +4,7 @@ from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.state import State
 from relet.runtime.clock import MINUTE, SECOND
 from relet.store.port.flows import NewEvent
-from relet.store.port.outbox import Obstacle, OutboxEntry, OutboxStall
+from relet.store.port.inbox import Obstacle, OutboxEntry, OutboxStall
 from tests.store.helpers import IDS
 
 

@@ -10,7 +10,7 @@ from relet.job.outcome import Ended
 from relet.rules.costs.budget import rule_of
 from relet.rules.costs.costs import ONE
 from relet.rules.limits.limits import QueueRule
-from relet.store.port.costs import CostFilter
+from relet.store.port.metrics import CostFilter
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.store.beds import BEGINNING, PostgresBed

@@ -12,7 +12,7 @@ from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreFull, S
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.store.db.db_connection import Deadlocked
-from relet.store.postgres.failures import translate
+from relet.store.postgres.connection import translate
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, decide, ids, new, news, put, put_new

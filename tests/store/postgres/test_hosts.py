@@ -7,7 +7,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import StoreUnavailable
-from relet.store.db.migrate import newest
+from relet.store.db.tables import newest
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.store.helpers import put_new
 from tests.support.postgres import PostgresServer

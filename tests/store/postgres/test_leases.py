@@ -9,7 +9,7 @@ from relet.job.outcome import Ended
 from relet.store.db.db_connection import Tx
 from relet.store.port.store import KnownClaims
 from relet.store.port.values import SessionStats, SessionStatus
-from relet.store.postgres import lease
+from relet.store.postgres import store as postgres_store
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import IDS, LEASE_US, Worker, decide, news, put
 from tests.store.postgres.conftest import Raw
@@ -92,15 +92,15 @@ def test_lease_is_renewed_even_if_the_query_for_running_jobs_times_out(
     worker = Worker(store)
     put(store, *news(2))
     claim, _ = worker.claim()
-    monkeypatch.setattr(lease, "LIST_CLAIMS_TIMEOUT_MS", 50)
-    read_session_state = lease.read_session_state
+    monkeypatch.setattr(postgres_store, "LIST_CLAIMS_TIMEOUT_MS", 50)
+    read_session_state = postgres_store.read_session_state
 
     def unlock_for_the_fallback(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
         if known is not None:
             raw.execute("rollback")
         return read_session_state(tx, session_id, known)
 
-    monkeypatch.setattr(lease, "read_session_state", unlock_for_the_fallback)
+    monkeypatch.setattr(postgres_store, "read_session_state", unlock_for_the_fallback)
     # Only the timeout of the listing can end its wait for the lock.
     store.db.wire.command(b"set lock_timeout = 0; set statement_timeout = 0")
     raw.execute("begin; lock table relet.running in access exclusive mode")

@@ -6,7 +6,7 @@ import psycopg
 import pytest
 
 from relet.errors import Contended, SchemaMismatch
-from relet.store.db.migrate import SchemaStep, newest, steps
+from relet.store.db.tables import SchemaStep, newest, steps
 from relet.store.postgres import migrate as migration
 from relet.store.postgres.address import Address
 from relet.store.postgres.db_connection import PostgresDbConnection

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from relet.errors import Contended
-from relet.store.db.migrate import steps
+from relet.store.db.tables import steps
 from relet.store.postgres import migrate as migration
 from relet.store.postgres.open import migrate_postgres
 from tests.support.waiting import until

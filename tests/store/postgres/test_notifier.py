@@ -12,7 +12,7 @@ from relet.job.job import After
 from relet.job.outcome import Ended
 from relet.rules.limits.limits import QueueRule
 from relet.store.external_tx.transactions import Transactions
-from relet.store.port.notifier import Notifier
+from relet.store.port.store import Notifier
 from relet.store.port.values import Lane, Notification
 from relet.store.postgres.notifier import BUSY_US, FLOOD_GAP_US, IDLE_GAP_US, MAX_EMPTY_POLLS, POLLING_US, SleepState
 from relet.store.postgres.store import PostgresStore

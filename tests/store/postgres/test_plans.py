@@ -15,11 +15,11 @@ from relet.job.job import Flag, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import run_script
 from relet.store.db.statements import load
 from relet.store.limits.shares import assign_positions, tenant_job_of
 from relet.store.port.values import ClaimRequest, Lane, SessionTasks
-from relet.store.postgres.sets import SET_STATEMENTS, set_form
+from relet.store.postgres.db_connection import SET_STATEMENTS, set_form
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import compose_turn
 from relet.store.postgres.wire import Prepared

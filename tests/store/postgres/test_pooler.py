@@ -22,8 +22,8 @@ from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.settings import Settings
-from relet.store.db.migrate import newest
-from relet.store.postgres import listener
+from relet.store.db.tables import newest
+from relet.store.postgres import reconnect
 from relet.store.postgres.db_connection import prepare
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from relet.store.postgres.store import PostgresStore
@@ -306,8 +306,8 @@ def test_worker_behind_a_pooler_gets_notifications_over_a_separate_direct_connec
     pooled_url: str, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     """It reconnects to `listen_url` after that connection drops."""
-    monkeypatch.setattr(listener, "RETRY_US", 0)
-    monkeypatch.setattr(listener, "PAUSE_FACTOR", 0)
+    monkeypatch.setattr(reconnect, "RETRY_US", 0)
+    monkeypatch.setattr(reconnect, "PAUSE_FACTOR", 0)
     producer = open_store(pooled_url)
     with PostgresProxy(url) as direct, closing(open_postgres(pooled_url, None, f"{direct.url}?password=hush")) as store:
         sleeper = Sleeper(store)

@@ -14,7 +14,7 @@ from psycopg.errors import InsufficientPrivilege
 
 from relet.clock import DAY
 from relet.job.outcome import Ended
-from relet.store.db.migrate import steps
+from relet.store.db.tables import steps
 from relet.store.postgres import migrate as migration
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.store.helpers import Worker, decide, news, put

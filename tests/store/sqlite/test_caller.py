@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from relet.store.connections.open_transactions import OpenTransactions
-from relet.store.sqlite import caller
+from relet.store.sqlite import library
 
 
 def in_transaction(file: Path, **how: bool) -> sqlite3.Connection:
@@ -22,8 +22,8 @@ def test_check_for_open_transactions_ignores_other_database_files(
 ) -> None:
     file = tmp_path.resolve() / "shop.db"
     with closing(in_transaction(file)):
-        assert caller.caller_has_open_transaction(str(file), {})
-        assert not caller.caller_has_open_transaction(str(file.with_name("other.db")), {})
+        assert library.caller_has_open_transaction(str(file), {})
+        assert not library.caller_has_open_transaction(str(file.with_name("other.db")), {})
 
 
 def test_transaction_of_the_event_loop_is_not_attributed_to_a_helper_thread(
@@ -35,8 +35,8 @@ def test_transaction_of_the_event_loop_is_not_attributed_to_a_helper_thread(
         made = {id(connection): (str(file), threading.get_ident())}
 
         async def view() -> tuple[bool, bool]:
-            return caller.caller_has_open_transaction(str(file), made), await asyncio.to_thread(
-                caller.caller_has_open_transaction, str(file), made
+            return library.caller_has_open_transaction(str(file), made), await asyncio.to_thread(
+                library.caller_has_open_transaction, str(file), made
             )
 
         assert asyncio.run(view()) == (True, False)
@@ -47,7 +47,7 @@ def test_deadlock_check_does_not_query_a_connection_that_threads_share(tmp_path:
     file, statements = tmp_path.resolve() / "shop.db", []
     with closing(in_transaction(file, check_same_thread=False)) as connection:
         connection.set_trace_callback(statements.append)
-        assert not caller.caller_has_open_transaction(str(file), {})
+        assert not library.caller_has_open_transaction(str(file), {})
         assert statements == []
 
 

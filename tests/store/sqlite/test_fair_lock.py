@@ -11,8 +11,8 @@ import pytest
 
 from relet.runtime.clock import MINUTE, ManualClock
 from relet.store.open import open_store
-from relet.store.sqlite import db_connection, fair_lock
-from relet.store.sqlite.fair_lock import ANNOUNCE_AFTER_US, BACK_TO_BACK_US, IGNORE_US, MAX_YIELD_US, FairLock
+from relet.store.sqlite import db_connection
+from relet.store.sqlite.db_connection import ANNOUNCE_AFTER_US, BACK_TO_BACK_US, IGNORE_US, MAX_YIELD_US, FairLock
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it needs abstract socket addresses")
 
@@ -28,7 +28,7 @@ def test_sqlite_writer_briefly_yields_the_lock_only_when_another_writer_is_waiti
     tmp_path: Path, waiter: FairLock, monkeypatch: pytest.MonkeyPatch
 ):
     clock = ManualClock()
-    monkeypatch.setattr(fair_lock, "pause", clock.advance)
+    monkeypatch.setattr(db_connection, "pause", clock.advance)
     writer = FairLock(str(tmp_path), clock)
 
     def yielded_us(gap_us: int = 0) -> int:
@@ -61,9 +61,9 @@ def test_waiting_writer_gets_the_lock_between_two_transactions_of_a_busy_writer(
     url = f"sqlite:///{tmp_path}/jobs.db"
     with closing(open_store(url)) as busy, closing(open_store(url)) as other, ThreadPoolExecutor(1) as pool:
         for name, value in {"ANNOUNCE_AFTER_US": 0, "BACK_TO_BACK_US": MINUTE, "MAX_YIELD_US": MINUTE}.items():
-            monkeypatch.setattr(fair_lock, name, value)
+            monkeypatch.setattr(db_connection, name, value)
         monkeypatch.setattr(db_connection, "pause", wait_for_yield)
-        monkeypatch.setattr(fair_lock, "pause", lambda _us: may_retry.set())
+        monkeypatch.setattr(db_connection, "pause", lambda _us: may_retry.set())
         try:
             transaction = busy.begin()
             pool.submit(other.pause_queue, "default", "ann", "", None)

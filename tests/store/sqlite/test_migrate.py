@@ -8,7 +8,7 @@ import pytest
 from relet.errors import SchemaMismatch
 from relet.job.job import After
 from relet.job.state import State
-from relet.store.db.migrate import SchemaStep, newest, steps
+from relet.store.db.tables import SchemaStep, newest, steps
 from relet.store.open import open_store
 from relet.store.sqlite import migrate as migration
 from tests.store.helpers import Worker, new, put_new
@@ -52,7 +52,7 @@ def test_older_compatible_release_can_open_newer_schema(tmp_path: Path, monkeypa
     url = f"sqlite:///{tmp_path}/relet.db"
     open_store(url).close()
     monkeypatch.setattr(migration, "newest", lambda _: known)
-    monkeypatch.setattr("relet.store.db.migrate.newest", lambda _: known)
+    monkeypatch.setattr("relet.store.db.tables.newest", lambda _: known)
     store = open_store(url)
     worker, job_id = Worker(store), put_new(store)
     assert worker.take().job_id == job_id
@@ -65,6 +65,6 @@ def test_release_that_is_too_old_for_the_schema_refuses_to_open_the_file(
     url = f"sqlite:///{tmp_path}/relet.db"
     open_store(url).close()
     monkeypatch.setattr(migration, "newest", lambda _: 8)
-    monkeypatch.setattr("relet.store.db.migrate.newest", lambda _: 8)
+    monkeypatch.setattr("relet.store.db.tables.newest", lambda _: 8)
     with pytest.raises(SchemaMismatch, match="must support schema version 9 or later"):
         open_store(url)

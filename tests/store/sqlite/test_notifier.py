@@ -12,8 +12,7 @@ from relet.job.job import After
 from relet.job.outcome import Ended
 from relet.rules.limits.limits import QueueRule
 from relet.store.open import open_store
-from relet.store.port.notifier import Notifier
-from relet.store.port.store import Store
+from relet.store.port.store import Notifier, Store
 from relet.store.sqlite.notifier import MAX_LISTENERS
 from tests.store.helpers import Worker, new, news, put, put_new
 

@@ -21,7 +21,7 @@ from starlette.routing import Mount
 from relet import App, Breaker, Limit
 from relet.clock import DAY, SystemClock
 from relet.testing.manual_worker import ManualWorker
-from relet.web import response_cache
+from relet.web import request_pool
 from relet.web.pages import live
 from relet.web.site import Site, make_site
 from tests.app.work import work_off
@@ -58,8 +58,8 @@ def no_response_cache() -> Iterator[None]:
     Cache lifetimes depend on the speed of the machine, and these tests change the store without going through the site.
     """
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(response_cache, "MIN_TTL_US", 0)
-        patch.setattr(response_cache, "MAX_TTL_US", 0)
+        patch.setattr(request_pool, "MIN_TTL_US", 0)
+        patch.setattr(request_pool, "MAX_TTL_US", 0)
         patch.setattr(live, "REFRESH_INTERVAL_S", REFRESH_INTERVAL_S)
         yield
 

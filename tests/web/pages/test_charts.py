@@ -1,7 +1,6 @@
 """Test the SVG geometry of charts."""
 
-from relet.web.pages.bar_charts import Series, chart
-from relet.web.pages.charts import Box, round_ticks, spark
+from relet.web.pages.charts import Box, Series, chart, round_ticks, spark
 
 BOX = Box(0, 0, 20, 10)
 

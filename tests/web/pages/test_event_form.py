@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from relet.web.pages.event_form import decision_of, fields_of, parse_event_value
+from relet.web.pages.flows import decision_of, fields_of, parse_event_value
 
 
 class Review(msgspec.Struct):

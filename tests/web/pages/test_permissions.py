@@ -51,7 +51,7 @@ def test_downloading_job_data_requires_a_token_with_the_right_scope(
 def test_cached_queue_page_does_not_reveal_jobs_to_a_token_that_may_only_see_queues(
     app: App, closed_site: TestClient, bearer: Bearer, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("relet.web.response_cache.MIN_TTL_US", 10**9)
+    monkeypatch.setattr("relet.web.request_pool.MIN_TTL_US", 10**9)
     job_id = str(app.enqueue_by_name("mail.send", {"to": "ann"}).id)
     full, queues_only = bearer("viewer"), bearer("viewer", scopes=["queues.*"])
     assert job_id in closed_site.get(f"{BASE}/queues/email", headers=full).text
@@ -62,7 +62,7 @@ def test_cached_queue_page_does_not_reveal_jobs_to_a_token_that_may_only_see_que
 def test_page_cache_does_not_leak_webhook_deliveries_to_the_viewer_role(
     app: App, closed_site: TestClient, bearer: Bearer, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("relet.web.response_cache.MIN_TTL_US", 10**9)
+    monkeypatch.setattr("relet.web.request_pool.MIN_TTL_US", 10**9)
     app.webhooks.add("https://hooks.invalid/in", ["job.cancelled"], name="billing-receiver")
     job = app.enqueue_by_name("mail.send", {"to": "ann"})
     job.cancel()

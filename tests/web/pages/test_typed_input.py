@@ -11,7 +11,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Context, Flow
 from relet.errors import UsageError
-from relet.operations import customers, scan
+from relet.operations import customers, matching
 from relet.settings import Settings
 from tests.app.work import work_off
 from tests.support.waiting import until
@@ -41,7 +41,7 @@ def open_saved_view(site: TestClient) -> Any:
 def test_searching_for_a_full_or_shortened_job_id_opens_that_job(
     open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(scan, "SCAN_WINDOW", 1)
+    monkeypatch.setattr(matching, "SCAN_WINDOW", 1)
     job, other, *_ = (send(app, "ann") for _ in range(5))
     for typed in (f" {job.upper()} ", f"…{job[-12:]}", job[-12:], f"id:{job[:23]}", f"state:dead {job}"):
         found = open_site.get(f"{BASE}/jobs", params={"q": typed}, follow_redirects=False)

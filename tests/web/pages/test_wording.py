@@ -12,7 +12,7 @@ from starlette.testclient import TestClient
 from relet import App, Context, Flow, Reject, Retry
 from relet.errors import StepFailed
 from relet.testing import Harness
-from relet.web import response_cache
+from relet.web import request_pool
 from relet.web.pages import job as job_page
 from relet.web.pages import routines
 from relet.web.site import make_site
@@ -35,8 +35,8 @@ def t(bed: Bed) -> Iterator[Harness]:
 
 @pytest.fixture
 def site(t: Harness, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
-    monkeypatch.setattr(response_cache, "MIN_TTL_US", 0)
-    monkeypatch.setattr(response_cache, "MAX_TTL_US", 0)
+    monkeypatch.setattr(request_pool, "MIN_TTL_US", 0)
+    monkeypatch.setattr(request_pool, "MAX_TTL_US", 0)
     with TestClient(make_site(t.app, open_to_all=True).asgi, base_url=ROOT) as client:
         yield client
 

@@ -4,7 +4,7 @@ import asyncio
 from contextlib import closing
 
 from relet import App
-from relet.web.remote.waiting import Waiters
+from relet.web.remote.maintenance import Waiters
 
 
 def test_new_job_wakes_only_the_long_polls_of_its_queue(app: App):

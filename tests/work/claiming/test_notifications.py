@@ -7,8 +7,7 @@ from relet.job.chunk import ChunkSpec
 from relet.store.port.values import Notification
 from relet.work.claiming.actions import FetchLanes, HandOver, ReportGathering, Sleep, StartChunks, Turn
 from relet.work.claiming.consumer import Consumer
-from relet.work.claiming.poll_timer import BACKUP_DELAY_US, HAND_OVER_US, NOTIFIED_HAND_OVER_US, SLOW_POLL_US
-from relet.work.claiming.settle_timer import LINGER_US
+from relet.work.claiming.timers import BACKUP_DELAY_US, HAND_OVER_US, LINGER_US, NOTIFIED_HAND_OVER_US, SLOW_POLL_US
 from tests.work.claiming.test_consumer import SESSION, expect_sleep, expect_turn, make_consumer
 from tests.work.factories import answer, claim, ended
 

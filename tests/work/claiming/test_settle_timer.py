@@ -9,8 +9,7 @@ from relet.job.outcome import success
 from relet.job.settlement import Settle
 from relet.work.claiming.actions import Sleep
 from relet.work.claiming.consumer import Consumer
-from relet.work.claiming.poll_timer import FIRST_POLL_US
-from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US
+from relet.work.claiming.timers import FIRST_POLL_US, LINGER_US, MAX_SETTLE_DELAY_US
 from tests.work.claiming.test_consumer import SESSION, action, expect_sleep, expect_turn, make_consumer, take
 from tests.work.factories import answer, claim, claims, ended, released
 

@@ -6,7 +6,7 @@ from relet import Flow, Reject
 from relet.clock import DAY, SECOND
 from relet.errors import NotFound
 from relet.operations.short_ids import resolve_job_id
-from relet.store.port.outbox import OutboxEntry
+from relet.store.port.inbox import OutboxEntry
 from tests.work.flows.conftest import postgres_in_ci
 from tests.work.flows.test_event_retention import events_after_pruning
 

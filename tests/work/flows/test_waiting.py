@@ -10,7 +10,7 @@ import pytest
 
 from relet import App, Context, Flow, Reject, Task
 from relet.clock import DAY
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import run_script
 from relet.store.flows.delivery import store_event
 from relet.store.port.flows import NewEvent
 from relet.testing import Harness

@@ -10,8 +10,7 @@ from relet.formats.duration import Duration
 from relet.operations import alerts
 from relet.operations.python import run_operation
 from relet.records.alerts import AlertChannel, Beat, Silence
-from relet.rules.monitoring.alert_destination import ChannelKind
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import ChannelKind, Severity
 
 
 class Alerts(AdminNamespace):

@@ -8,23 +8,47 @@ app.breakers["stripe"].status()                   # and "task:shop.charge", "que
 
 from __future__ import annotations
 
+import os
+from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from concurrent.futures import TimeoutError as FutureTimeout
+from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
+from threading import Condition
 from types import TracebackType
 from typing import Any, Self
 
 from relet.app.admin.base import AdminApp
-from relet.app.admin.breaker_calls import ACTIVE_CALL_TOKENS, BackgroundWriter, BreakerCalls
 from relet.app.tasks.task import Task
-from relet.errors import UsageError
+from relet.errors import StoreError, UsageError
 from relet.formats.duration import Duration
+from relet.formats.textsafe import describe
+from relet.job.error_matching import verdict_in
+from relet.job.outcome import BreakerOpen, RetryLater
 from relet.operations import breakers
 from relet.operations.operation import Operation
 from relet.operations.python import run_operation
 from relet.records.breakers import BreakerStatus
-from relet.rules.limits.breaker import QUEUE, TASK, task_breaker
+from relet.rules.limits.breaker import (
+    QUEUE,
+    TASK,
+    Breaker,
+    BreakerFacts,
+    BreakerState,
+    record_outcomes,
+    task_breaker,
+    wait_us,
+)
+from relet.runtime.clock import FAR_PAST, MS, SECOND, jitter
+from relet.runtime.forksafe import ProcessLock
+from relet.runtime.threads import Thread
 from relet.store.open import open_store
+from relet.store.port import values
+from relet.store.port.rows import BreakerRow
+from relet.store.port.store import Store
 
 
 class Circuit:
@@ -166,3 +190,302 @@ class Breakers:
 
     def __iter__(self) -> Iterator[Circuit]:
         return (self[status.name] for status in self.list())
+
+
+# Implement `with app.breaker(…)`: decide whether the protected call may proceed, and save whether it succeeded.
+#
+# The calling code may be inside a database transaction, which on SQLite blocks all other writers. Waiting for a write
+# could then hang, so a background thread saves the successes and failures. That thread runs only while it has work.
+#
+# The caller waits for a write in only one case, and only briefly: to get permission for a trial call (a probe) that
+# tests whether the service has recovered.
+
+
+REFRESH_US = SECOND
+"""How long a circuit breaker's state is cached before it is read from the store again."""
+
+MAX_UNREPORTED = 1_000
+"""While the store is down, a circuit breaker buffers the successes and failures of calls. This is the maximum number of
+entries in that buffer.
+"""
+
+WRITER_TIMEOUT_S = 2.0
+"""How many seconds a caller waits for the circuit breakers' background thread.
+
+That thread saves the successes and failures of calls, and requests permission for trial calls.
+"""
+
+LINGER_S = 0.2
+"""The seconds for which the background thread waits for more work before it exits."""
+
+
+class BackgroundWriter:
+    """A background thread with its own store connection. It starts on demand and exits when it has no more work."""
+
+    def __init__(self, open_store: Callable[[], Store]) -> None:
+        self._open_store = open_store
+        self._work: deque[tuple[Future[Any], Callable[[Store], Any]]] = deque()
+        self._changed = Condition()
+        self._pid = 0
+        """The id of the process that started the background thread, or 0 while the thread is not running."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether the background thread is running in this process, and so may still have database calls to make."""
+        return self._pid == os.getpid()
+
+    def submit(self, action: Callable[[Store], Any]) -> Future[Any]:
+        """Queue `action` to be called with the store in the background thread, after all earlier actions."""
+        future: Future[Any] = Future()
+        with self._changed:
+            self._work.append((future, action))
+            self._changed.notify()
+            if self._pid != os.getpid():
+                self._pid = os.getpid()
+                Thread(target=self._serve, name="relet-breakers").start()
+        return future
+
+    def _serve(self) -> None:
+        store: Store | None = None
+        while (item := self._next_action()) is not None:
+            future, action = item
+            try:
+                store = store or self._open_store()
+                future.set_result(action(store))
+            except BaseException as error:  # noqa: BLE001  the error is passed to the caller through the future
+                future.set_exception(error)
+        if store is not None:
+            with suppress(StoreError):
+                store.close()
+
+    def _next_action(self) -> tuple[Future[Any], Callable[[Store], Any]] | None:
+        with self._changed:
+            if not self._work:
+                self._changed.wait(LINGER_S)
+            if self._work:
+                return self._work.popleft()
+            self._pid = 0
+            return None
+
+
+class BreakerCalls:
+    """Keeps one circuit breaker's state in this process, and buffers call successes and failures until they are saved.
+
+    While the database is unreachable, the breaker uses its last known state. The successes and failures of this
+    process's calls still update that state.
+    """
+
+    def __init__(self, app: AdminApp, name: str, writer: BackgroundWriter) -> None:
+        self._app = app
+        self._name = name
+        self._writer = writer
+        self._lock = ProcessLock()
+        self._row: BreakerRow | None = None
+        self._status = BreakerFacts()
+        self._clock_offset: int | None = None
+        """The offset to add to the local monotonic clock to get the store's time.
+
+        None until the store has been read.
+        """
+        self._refreshed_at = FAR_PAST
+        self._unreported: list[int] = []
+        self._in_flight: list[values.BreakerReport] = []
+        """The call successes and failures that the background thread is currently writing to the store."""
+        self._error = ""
+
+    # ── before and after a call ───────────────────────────────────────────────────────────────────────────────────
+    @property
+    def can_enter_without_store(self) -> bool:
+        """Whether a call may pass the circuit breaker without a database query, because the breaker was recently seen
+        closed.
+        """
+        return self._is_cache_fresh() and self._status.opened_at is None
+
+    def enter(self) -> bytes | None:
+        """Let a call pass through the circuit breaker, or raise BreakerOpen.
+
+        A half-open breaker allows trial calls (probes), which test whether the service has recovered. Returns a token
+        that identifies the call if it is such a trial, and otherwise None.
+        """
+        if not self._is_cache_fresh():
+            self.refresh()
+        with self._lock.here():
+            state = self._status.state(self._now())
+        if state is BreakerState.CLOSED:
+            return None
+        token = self._request_probe() if state is BreakerState.HALF_OPEN else None
+        if token is None and self._status.opened_at is not None:
+            raise self._open_error()
+        return token
+
+    def record_outcome(self, token: bytes | None, error: BaseException | None) -> None:
+        """Record whether a call through the circuit breaker succeeded.
+
+        `error` is the call's exception, or None if it succeeded. `token` is the value that `enter` returned for this
+        call, which is None unless the call was a trial of a half-open breaker.
+        """
+        passed = error is None
+        if error is not None and not self._is_failure(error):
+            if token is not None:
+                self._writer.submit(lambda store: store.return_probe(self._name, token))
+            return
+        with self._lock.here():
+            self._error = self._error if error is None else describe(error)
+            if token is not None:
+                verdict = values.ProbeOutcome(token, 0, passed)
+                self._send((), (verdict,))
+                return
+            outcome = 1 if passed else -1
+            self._status = record_outcomes(self._rule.rule, self._status, (outcome,), self._now(), self._error)
+            self._add_unreported(outcome)
+            if not passed:
+                self._send_unreported()
+
+    def _add_unreported(self, outcome: int) -> None:
+        """Buffer the outcome of a call through the circuit breaker, until it can be written to the store.
+
+        `outcome` is 1 for a success and -1 for a failure. Repeats share one entry, so three failures in a row become
+        -3. Only the most recent entries are kept.
+        """
+        if self._unreported and self._unreported[-1] * outcome > 0:
+            self._unreported[-1] += outcome
+        else:
+            self._unreported = [*self._unreported[-MAX_UNREPORTED:], outcome]
+
+    def _is_failure(self, error: BaseException) -> bool:
+        """Return whether the error counts as a failure of the service that the circuit breaker protects.
+
+        A task raises some exceptions, such as `Snooze`, only to control its job. Those never count, except for
+        `RetryLater`. For `RetryLater` and for ordinary errors, the breaker's configuration decides.
+        """
+        verdict = verdict_in(error)
+        return (
+            self._rule.counts(error)
+            if verdict is None
+            else isinstance(verdict, RetryLater) and self._rule.counts(verdict)
+        )
+
+    @property
+    def _rule(self) -> Breaker:
+        return self._app._declared_breakers.get(self._name) or Breaker()
+
+    # ── the store ─────────────────────────────────────────────────────────────────────────────────────────────────
+    def refresh(self) -> None:
+        """Read the breaker's state from the store. If the store is unavailable, keep the cached state."""
+        if self._row is not None:
+            # Mark the cache as fresh now, so that other threads keep using it while this thread reads the database.
+            self._refreshed_at = self._app.clock.steady()
+        with suppress(StoreError):
+            with self._app._shared_store.use("read") as store:
+                row = store.insights.breaker(self._name)
+                now = store.now()
+            self._update_cache(row, now)
+        with self._lock.here():
+            self._refreshed_at = self._app.clock.steady()
+            if self._row is None or self._unreported:
+                self._send_unreported()
+
+    def flush(self) -> None:
+        """Wait until the buffered call outcomes have been written to the store, or until writing them fails or times
+        out.
+        """
+        with suppress(StoreError, FutureTimeout):
+            # Wait twice, because outcomes that arrive during the current write are only saved by the next write.
+            for _ in range(2):
+                if self._writer.busy:
+                    self._writer.submit(_do_nothing).result(WRITER_TIMEOUT_S)
+
+    def _request_probe(self) -> bytes | None:
+        """Request permission from the store to make a probe, which is a trial call through a half-open breaker.
+
+        Returns a token that identifies the probe, or None if no probe is allowed now.
+        """
+        token = self._app.ids.session()
+        for_us = self._rule.rule.cool_us
+        request = self._writer.submit(lambda store: (*store.request_probe(self._name, token, for_us), store.now()))
+        try:
+            granted, row, now = request.result(WRITER_TIMEOUT_S)
+        except (StoreError, FutureTimeout):
+            return None
+        self._update_cache(row, now)
+        return token if granted else None
+
+    def _send_unreported(self) -> None:
+        """Pass the buffered successes and failures of calls to the background thread, which saves them.
+
+        If an earlier write is still in progress, they stay in the buffer for now. The caller must hold this object's
+        lock.
+        """
+        if not self._in_flight:
+            self._send(tuple(self._unreported))
+
+    def _send(self, outcomes: tuple[int, ...], verdicts: tuple[values.ProbeOutcome, ...] = ()) -> None:
+        """Hand this circuit breaker's successes and failures to the background thread, which saves them to the store.
+
+        The caller must hold this object's lock.
+        """
+        report = values.BreakerReport(self._name, outcomes, verdicts, self._error)
+        self._unreported = self._unreported if verdicts else []
+        self._in_flight.append(report)
+        self._writer.submit(lambda store: self._write_report(store, report))
+
+    def _write_report(self, store: Store, report: values.BreakerReport) -> None:
+        try:
+            store.declare_breakers({self._name: self._rule.rule}, "code")
+            rows = store.report_outcomes([report])
+            now = store.now()
+        except StoreError:
+            with self._lock.here():
+                self._in_flight.remove(report)
+                self._unreported = [*report.outcomes, *self._unreported]
+            raise
+        with self._lock.here():
+            self._in_flight.remove(report)
+        self._update_cache(rows[0] if rows else None, now)
+        with self._lock.here():
+            if any(count < 0 for count in self._unreported):
+                self._send_unreported()
+
+    def _update_cache(self, row: BreakerRow | None, now: int) -> None:
+        """Replace the circuit breaker's cached state with the database row `row`.
+
+        The row does not yet include this process's unsaved successes and failures, so those are applied on top.
+        """
+        with self._lock.here():
+            self._clock_offset = now - self._app.clock.steady()
+            if row is None or (self._row is not None and self._row.revision > row.revision):
+                return
+            self._row = row
+            outcomes = [count for report in self._in_flight for count in report.outcomes] + self._unreported
+            self._status = record_outcomes(row.rule, row.status, outcomes, now, self._error)
+
+    def _is_cache_fresh(self) -> bool:
+        return self._app.clock.steady() - self._refreshed_at < REFRESH_US
+
+    def _now(self) -> int:
+        """Return an estimate of the store's current time."""
+        clock = self._app.clock
+        return clock.now() if self._clock_offset is None else clock.steady() + self._clock_offset
+
+    def _open_error(self) -> BreakerOpen:
+        """Build the BreakerOpen error.
+
+        Its delay has jitter, so that jobs that were refused together do not all retry together.
+        """
+        status = self._status
+        now = self._now()
+        wait = wait_us(self._rule.rule, status, now)
+        wait += jitter().randint(0, max(100 * MS, wait // 10))
+        because = ": ".join(filter(None, (status.because, status.error)))
+        return BreakerOpen(self._name, now + wait, wait, because)
+
+
+def _do_nothing(_: Store) -> None:
+    """Do nothing. `BreakerCalls.flush` queues this no-op and waits for it, to know that all earlier writes are done."""
+
+
+ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
+"""A stack with one entry for each `with breaker:` block that the current code is inside, innermost last.
+
+The entry is None for an ordinary call. For the trial call of a half-open circuit breaker, it is the trial's token.
+"""

@@ -11,7 +11,7 @@ from uuid import UUID
 from relet.app.admin.base import AdminNamespace, reject_empty_filters
 from relet.app.admin.jobs import JobConditions, filter_arguments
 from relet.formats.duration import Duration
-from relet.job.priority import Priority
+from relet.job.job import Priority
 from relet.operations import bulk_actions, customers, views
 from relet.operations.bulk_changes import BulkKindName
 from relet.operations.python import run_operation

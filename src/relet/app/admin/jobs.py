@@ -15,14 +15,14 @@ from relet.errors import NotFound, Refused, UsageError
 from relet.formats.duration import Duration
 from relet.formats.ids import as_uuid
 from relet.formats.textsafe import storable
-from relet.job.priority import Priority
+from relet.job.job import Priority
 from relet.job.state import State
 from relet.operations import jobs, reorder, rerun
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.python import iterate_items, run_and_collect, run_and_count, run_operation
 from relet.records.jobs import Change, JobInfo
-from relet.records.output import compact
+from relet.records.record import compact
 
 T = TypeVar("T")
 

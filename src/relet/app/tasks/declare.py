@@ -10,13 +10,11 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast,
 
 from msgspec.structs import replace
 
-from relet.app.tasks.atomic_options import check_atomic_task, checked_database, is_serializable
+from relet.app.tasks.atomic import check_atomic_task, checked_database, is_serializable
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.chunk_task import ChunkDecorator, ChunkTask, Item, Results, for_one_item, parse_chunk_options
-from relet.app.tasks.enqueue_hooks import set_tracing
-from relet.app.tasks.flow import AsyncFlow, Flow
-from relet.app.tasks.flow_tasks import declare_flow
-from relet.app.tasks.hooks import Around, Hook
+from relet.app.tasks.flow import AsyncFlow, Flow, declare_flow
+from relet.app.tasks.hooks import Around, Hook, set_tracing
 from relet.app.tasks.options import TaskOptions, check_option_names, parse_task_options
 from relet.app.tasks.task import AnyTask, AsyncTask, Producer, Task
 from relet.codec import MAX_BYTES, Codec, HintError, hints_of

@@ -24,14 +24,10 @@ from relet.formats.names import label_name, queue_name
 from relet.formats.suggest import nearest
 from relet.job.chunk import ChunkSpec
 from relet.job.error_matching import OUTAGE_ATTEMPTS
-from relet.job.flow_versions import MAX_VERSION
-from relet.job.idempotency import IdempotencyKey, key_digest
-from relet.job.job import MAX_CRASHES, OnConflict, Options
-from relet.job.keys import KeyTemplate
-from relet.job.priority import NORMAL, Priority, to_priority
-from relet.job.requirements import Scalar, tokens
-from relet.job.retry import Retry
-from relet.job.searchable import searchable
+from relet.job.job import MAX_CRASHES, NORMAL, OnConflict, Options, Priority, to_priority
+from relet.job.keys import IdempotencyKey, KeyTemplate, key_digest, searchable
+from relet.job.requirements import MAX_VERSION, Scalar, tokens
+from relet.job.settlement import Retry
 from relet.rules.limits.breaker import Breaker
 from relet.rules.webhooks.webhook import checked_url
 from relet.store.external_tx.application import ApplicationDatabase

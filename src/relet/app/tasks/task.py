@@ -12,9 +12,16 @@ from __future__ import annotations
 
 import copy
 import functools
+import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import deepcopy
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pickle import PicklingError
 from pkgutil import resolve_name
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import replace
@@ -37,8 +44,6 @@ from relet.app.tasks.options import (
     parent_id,
 )
 from relet.app.tasks.run_now import Trial
-from relet.app.tasks.snapshot import snapshot
-from relet.app.tasks.task_reference import import_name
 from relet.codec import Codec, binding_error
 from relet.context import Context
 from relet.context.prices import Prices
@@ -50,7 +55,7 @@ from relet.job.keys import HashKey, KeyTemplate
 from relet.rules.limits.breaker import Breaker, queue_breaker, task_breaker
 from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.runtime.forksafe import cached_property
-from relet.store.port.dependencies import ParentRow
+from relet.store.port.rows import ParentRow
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -617,3 +622,64 @@ def build_dependencies(parents: Iterable[bytes], call_options: CallSpec) -> tupl
     """
     need = ParentEnd.END if call_options.on_dep_failure == "run" else ParentEnd.SUCCESS
     return tuple(After(parent, need, call_options.on_dep_failure == "hold") for parent in parents)
+
+
+# Copy the arguments of a call, so that later changes to the caller's objects do not reach its job.
+
+
+_IMMUTABLE_TYPES = frozenset[type](
+    (str, int, float, bool, type(None), bytes, UUID, Decimal, date, datetime, time, timedelta)
+)
+
+
+def snapshot(
+    codec: Codec, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_partial: bool = False
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return a deep copy of the arguments. With `is_partial`, the task's first argument may be missing.
+
+    Objects that cannot be serialized are not copied. A step of a flow may take a client or a connection, and an
+    enqueue reports the error itself.
+    """
+    if not kwargs and _IMMUTABLE_TYPES.issuperset(map(type, args)):
+        return args, kwargs
+    try:
+        return tuple(map(_copy_plain, args)), _copy_plain(kwargs)
+    except (TypeError, RecursionError):
+        pass
+    for lacks_first in (True, False) if is_partial else (False,):
+        with suppress(Exception):  # Encoding and copying call the user's own classes.
+            (codec.without_input if lacks_first else codec).encode_args(args, kwargs)
+            return deepcopy((args, kwargs))
+    return args, kwargs
+
+
+def _copy_plain(value: Any) -> Any:
+    """Copy nested lists and dictionaries faster than `deepcopy` does. Raises TypeError for other mutable types."""
+    kind: type = type(value)  # pyright: ignore[reportUnknownVariableType]  the type of any value
+    if kind in _IMMUTABLE_TYPES:
+        return value
+    if kind is dict:
+        return {key: _copy_plain(member) for key, member in value.items()}
+    if kind is list:
+        return [_copy_plain(member) for member in value]
+    raise TypeError(kind)
+
+
+# Find the name under which another process can import a task, so that a task can be pickled like a function.
+
+
+def import_name(task: Any) -> str:
+    """Return `module:name` for a task. Raises PicklingError if importing that name would not give this task."""
+    module = getattr(task.fn, "__module__", "")
+    # A task is usually importable under its function's name, but not after `other_name = app.task(function)`.
+    # So also try the module's variables that refer to the task.
+    variables = vars(sys.modules[module]) if module in sys.modules else {}
+    names = (getattr(task.fn, "__qualname__", ""), *(name for name, value in variables.items() if value is task))
+    for name in names:
+        with suppress(AttributeError, ImportError, ValueError):
+            if resolve_name(f"{module}:{name}") is task:
+                return f"{module}:{name}"
+    raise PicklingError(
+        f"Task {task.name!r} cannot be sent to another process, because that process could not import it. "
+        "Declare the task at the top level of its module, and pass the task itself instead of a copy from options()."
+    )

@@ -21,8 +21,7 @@ from relet.app.tasks.flow import Flow
 from relet.app.tasks.task import AnyTask, Call
 from relet.app.wasm.command import ModuleCommand
 from relet.app.wasm.compiled import Program
-from relet.app.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
-from relet.app.wasm.wasi import SUCCESS, WASI, Timers
+from relet.app.wasm.sandbox import SUCCESS, WASI, HostFunction, Imports, Limits, Memory, Sandbox, Timers, Trapped
 from relet.codec import Codec, encode, parse_finite_number
 from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
 from relet.formats.moment import to_at

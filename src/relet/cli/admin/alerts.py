@@ -8,14 +8,12 @@ from getpass import getpass
 from typing import get_args
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands
-from relet.cli.table import Column
 from relet.operations import alerts
 from relet.records.formatting import ago
-from relet.records.output import safe_text
-from relet.rules.monitoring.alert_destination import DEFAULT_DASHBOARD, ChannelKind
-from relet.rules.monitoring.severity import RANKS
+from relet.records.record import safe_text
+from relet.rules.monitoring.alerts import DEFAULT_DASHBOARD, RANKS, ChannelKind
 
 
 def configure(parser: Parser) -> None:

@@ -9,11 +9,10 @@ from uuid import UUID
 
 from relet.cli.admin.jobs import dependency_lines
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.operations import batches
-from relet.operations.pages import paginate
+from relet.operations.python import paginate
 from relet.operations.short_ids import resolve_batch_id
 from relet.records.formatting import ago, clock
 from relet.records.jobs import BatchInfo

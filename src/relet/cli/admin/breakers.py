@@ -7,9 +7,8 @@ from collections.abc import Iterator
 from functools import partial
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands
-from relet.cli.table import Column
 from relet.job.stored_texts import AUTOMATIC
 from relet.operations import breakers
 from relet.operations.operation import Operation

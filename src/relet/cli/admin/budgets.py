@@ -6,9 +6,8 @@ from argparse import Namespace
 from collections.abc import Iterator
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.operations import budgets
 from relet.operations.budgets import ShownBudget
 from relet.records.costs import BudgetInfo

@@ -5,13 +5,18 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import get_args
 
-from relet.cli.admin.changes import nothing_matches, print_still_cancelled
-from relet.cli.admin.flags import add_dependents_flag, add_job_filter, add_selection_arguments, job_filter_values
+from relet.cli.admin.selection import (
+    add_dependents_flag,
+    add_job_filter,
+    add_selection_arguments,
+    job_filter_values,
+    nothing_matches,
+    print_still_cancelled,
+)
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import TYPED_CONFIRMATION_THRESHOLD, Output
+from relet.cli.output import TYPED_CONFIRMATION_THRESHOLD, Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.formats.textsafe import clip
 from relet.operations import bulk_actions
 from relet.operations.bulk_changes import BULK_KINDS, BulkKindName
@@ -19,7 +24,7 @@ from relet.operations.bulk_steps import step
 from relet.operations.short_ids import resolve_job_id
 from relet.records.admin import BulkAction
 from relet.records.formatting import ago, plural
-from relet.records.output import compact, to_output
+from relet.records.record import compact, to_output
 from relet.runtime.clock import SECOND, pause
 
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from argparse import Namespace
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser
-from relet.cli.table import Column
 from relet.operations import costs
 from relet.records.costs import GROUP_FIELDS, TIME_GROUPS, Cost
 from relet.rules.costs.costs import money_text

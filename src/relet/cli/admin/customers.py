@@ -6,9 +6,8 @@ from argparse import Namespace
 from collections.abc import Sequence
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.operations import customers
 from relet.operations.matching import PENDING_STATES
 from relet.records.admin import HoldInfo

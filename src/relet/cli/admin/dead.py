@@ -7,14 +7,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from relet.cli.admin.changes import JobAction, apply_action, apply_retry, print_still_cancelled
-from relet.cli.admin.flags import add_dead_filter, add_dependents_flag, add_selection_arguments, add_task_filter
+from relet.cli.admin.selection import (
+    JobAction,
+    add_dead_filter,
+    add_dependents_flag,
+    add_selection_arguments,
+    add_task_filter,
+    apply_action,
+    apply_retry,
+    print_still_cancelled,
+)
 from relet.cli.arguments import parse_arguments_object
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.codec import parse_json
 from relet.errors import NotFound, PayloadError, Refused, UsageError
 from relet.operations import causes, dead, flows
@@ -24,7 +31,7 @@ from relet.operations.short_ids import resolve_dead_letter_id, resolve_job_id
 from relet.records.dead import CauseInfo, DeadJob, MutedCause
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import Change
-from relet.records.output import compact, to_output
+from relet.records.record import compact, to_output
 from relet.store.port.store import Store
 
 

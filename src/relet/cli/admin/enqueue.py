@@ -18,7 +18,7 @@ from relet.formats.suggest import find_task
 from relet.operations.jobs import enqueue, show
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.records.formatting import plural
-from relet.records.output import compact, safe_text, to_output
+from relet.records.record import compact, safe_text, to_output
 from relet.settings import Settings
 from relet.store.port.store import Store
 
@@ -222,8 +222,7 @@ def _print_job(host: CommandHost, job: Job[Any], out: Output) -> None:
 
 def _warn_if_no_worker(host: CommandHost, job: Job[Any], out: Output) -> None:
     """Warn if no worker serves the job's queue, because the wait would then never end."""
-    from relet.records.worker_advice import WorkerAdvice
-    from relet.records.workers import WorkerInfo
+    from relet.records.workers import WorkerAdvice, WorkerInfo
 
     info = job.info()
     workers = [WorkerInfo.of(session) for session in host.store.insights.sessions() if not session.sends_only]

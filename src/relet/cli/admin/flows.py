@@ -2,22 +2,39 @@
 
 from __future__ import annotations
 
+import re
 from argparse import Namespace
-from typing import Any
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
+from uuid import UUID
 
-from relet.cli.admin import flows_check, flows_watch
-from relet.cli.admin.flags import add_search_filter, add_task_filter
+from msgspec.structs import replace
+
+from relet.cli.admin.selection import add_search_filter, add_task_filter
+from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, format_table
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
+from relet.cli.screen import can_draw, full_screen
+from relet.cli.target import load_app_or_empty, open_target_store
 from relet.codec import parse_json
-from relet.errors import PayloadError, UsageError
+from relet.errors import PayloadError, StoreError, UsageError
+from relet.formats.duration import format_us
+from relet.formats.moment import from_at
+from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.operations import flows
 from relet.operations.short_ids import resolve_job_id
-from relet.records.flows import FlowInfo
-from relet.records.formatting import ago, plural
+from relet.records.flows import FlowCheck, FlowInfo, FlowSteps, StepInfo, collapse_fan_outs, layout_bars
+from relet.records.formatting import ago, plural, to_epoch_us
+from relet.records.record import compact, redact_data, safe_text
+from relet.rules.why.words import listed
+from relet.runtime.clock import SECOND, pause
+
+if TYPE_CHECKING:
+    from relet.app import App
+    from relet.work.flows.check import FlowCheckResult
 
 
 def configure(parser: Parser) -> None:
@@ -29,9 +46,7 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--all", action="store_true", help="also flows that succeeded or were cancelled")
     ls.add_argument("--limit", type=positive_int, default=50, metavar="N", help="at most N flows (50)")
     ls.add_argument("--before", metavar="ID", help="only flows older than this one: the next page")
-    watch = subcommands.add("watch", "follow the steps of a flow until it has finished").set_store_handler(
-        flows_watch.run
-    )
+    watch = subcommands.add("watch", "follow the steps of a flow until it has finished").set_store_handler(run_watch)
     watch.add_argument("id", help="job id, or its first or last digits")
     watch.add_argument("--once", action="store_true", help="draw the timeline once, and exit")
     emit = subcommands.add("emit", "emit an event to the flows that wait for it", run_emit)
@@ -41,7 +56,7 @@ def configure(parser: Parser) -> None:
     skip.add_argument("id", help="job id, or its first or last digits")
     skip.add_argument("step", help="the sleep or the event, as `flows ls` shows it, such as 'sleep[reminder]'")
     check = subcommands.add("check", "check that unfinished flows can continue with this code; exit status 6 if not")
-    check.set_store_handler(flows_check.run).add_argument("--task", help="only flows of this task")
+    check.set_store_handler(run_check).add_argument("--task", help="only flows of this task")
 
 
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
@@ -88,3 +103,242 @@ def _parse_value(text: str, out: Output) -> Any:
         raise UsageError(
             f"{invalid_json_error} Examples of JSON values: false, '\"some text\"', '{{\"approved\": true}}'."
         ) from None
+
+
+# `relet flows watch`: show a live timeline of a flow on a terminal, or else print a line for each change.
+
+
+INTERVAL_US = SECOND // 4
+TIMELINE_WIDTH = 24
+
+
+class _WatchedFlow:
+    """The most recently read state of the watched flow."""
+
+    def __init__(self, host: CommandHost, job_id: str) -> None:
+        self._host = host
+        self.id = job_id
+        self.flow_steps: FlowSteps = host.perform(flows.steps, id=job_id)
+        self.now = host.now
+        self.store_error = ""
+
+    def refresh(self) -> None:
+        """Read the flow again. If the store is unavailable, keep the previous state and record the error."""
+        try:
+            self.flow_steps, self.now, self.store_error = (
+                self._host.perform(flows.steps, id=self.id),
+                self._host.now,
+                "",
+            )
+        except StoreError as error:
+            self.store_error = str(error).partition(". ")[0]
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether the flow has finished, and has no undo job that is running or waiting to run."""
+        undo = self.flow_steps.flow and self.flow_steps.flow.undo_state
+        return self.flow_steps.state.ended and undo not in (State.READY, State.RUNNING, State.SCHEDULED)
+
+    @property
+    def steps(self) -> list[StepInfo]:
+        return [*self.flow_steps.steps, *[replace(step, kind="undo") for step in self.flow_steps.undo_steps]]
+
+
+def run_watch(host: CommandHost, args: Namespace, out: Output) -> int:
+    once = args.once or out.form == "json"
+    watched = _WatchedFlow(host, resolve_job_id(host.store, args.id))
+    if not (once or (out.form == "text" and can_draw(out.stdin, out.stdout))):
+        _print_changes(watched, out)
+    else:
+        if not once:
+            _draw_live(watched, out)
+        out.record(watched.flow_steps, lambda: _timeline_lines(watched, out, out.width))
+    return Exit.JOB_FAILED if not once and watched.flow_steps.state in (State.DEAD, State.CANCELLED) else Exit.OK
+
+
+def _draw_live(watched: _WatchedFlow, out: Output) -> None:
+    with full_screen(out.stdin, out.stdout) as screen:
+        while not watched.is_finished:
+            width, height = screen.size
+            lines = [*_timeline_lines(watched, out, width)]
+            screen.draw(
+                [
+                    *lines[:2],
+                    *lines[2:][4 - height :],
+                    "",
+                    out.style.dim(out.safe_line(watched.store_error or "q: quit")),
+                ]
+            )
+            if screen.key(INTERVAL_US / SECOND) == "q":
+                return
+            watched.refresh()
+
+
+def _print_changes(watched: _WatchedFlow, out: Output) -> None:
+    seen: dict[object, StepInfo] = {}
+    previous_error = ""
+    while True:
+        for step in collapse_fan_outs(watched.steps) if out.form == "text" else watched.steps:
+            if seen.get(key := (step.kind, step.round, step.name, step.key)) != step:
+                seen[key] = step
+                line = f"{step.state:<9}  {step.kind:<5}  {_label(step)}  {_summary(step)}".rstrip()
+                out.record(step, lambda line=line: [out.safe_line(line)])
+        out.flush()
+        if watched.is_finished:
+            out.info(f"{watched.id} has finished: {watched.flow_steps.state}")
+            return
+        pause(INTERVAL_US)
+        watched.refresh()
+        if watched.store_error and not previous_error:
+            out.info(f"{watched.store_error}; still watching")
+        previous_error = watched.store_error
+
+
+class _Row(NamedTuple):
+    step: StepInfo
+    bar: str
+    took: str
+
+
+_COLUMNS = (
+    Column("step", lambda row: _label(row.step), flexible=True),
+    Column("kind", lambda row: row.step.kind),
+    Column("state", lambda row: row.step.state, state=True),
+    Column("timeline", lambda row: row.bar, optional=True),
+    Column("took", lambda row: row.took, right=True),
+    Column("detail", lambda row: _summary(row.step), flexible=True),
+)
+
+
+def _timeline_lines(watched: _WatchedFlow, out: Output, width: int | None) -> Iterator[str]:
+    flow = watched.flow_steps
+    steps = collapse_fan_outs(watched.steps)
+    task = out.safe_line(flow.flow.task) if flow.flow else "no steps recorded"
+    yield f"{out.style.bold(watched.id)}  {task}  {out.style.state(flow.state)}"
+    spans = [flow.span_of(step, from_at(watched.now)) for step in steps]
+    gap, block = "·█" if out.style.glyphs else ".#"
+    rows = [
+        _Row(
+            step,
+            (gap * int(x) + block * round(length)).ljust(TIMELINE_WIDTH, gap),
+            format_us(to_epoch_us(end) - to_epoch_us(start)),
+        )
+        for step, (start, end), (x, length) in zip(steps, spans, layout_bars(spans, TIMELINE_WIDTH, 1), strict=True)
+    ]
+    yield from format_table(rows, _COLUMNS, out.style, width) if rows else ()
+
+
+def _label(step: StepInfo) -> str:
+    return step.label if step.round == 1 else f"{step.label} (round {step.round})"
+
+
+def _summary(step: StepInfo) -> str:
+    result = "" if step.result is None else compact(redact_data(step.result))
+    error = "" if step.state == "succeeded" else step.error.partition("\n")[0]
+    tries = f"failed tries: {step.failed_tries}" if step.failed_tries else ""
+    return "; ".join(filter(None, (step.detail, error, tries, result[:200])))
+
+
+# `relet flows check`: test whether unfinished flows can resume under the current code, without changing anything.
+
+
+PROGRESS_EVERY = 1_000
+_VARIABLE_PARTS = re.compile(r"\[.*?\]|:\S+|\d+")
+"""Matches step keys, ids in event names, and numbers in the messages of `relet flows check`.
+
+These parts differ from flow to flow, so they are ignored when similar messages are grouped.
+"""
+
+
+def run_check(_host: CommandHost, args: Namespace, out: Output) -> int:
+    from relet.work.flows.check import check
+
+    app = load_app_or_empty(args, out)
+    if not app.tasks:
+        raise UsageError("The check runs your code, but no App with tasks was found. Specify it with -A module.")
+    # Open the store first, so that a mistyped SQLite path is an error instead of a new, empty store.
+    with open_target_store(app.settings, out), app:
+        task = find_task(app.tasks, args.task).name if args.task else ""
+        checks = [*_to_records(check(app, task), out)]
+    failed = sum(not flow.ok for flow in checks)
+    versions = _count_versions(app, checks, task)
+    if out.form == "text":
+        out.record(checks, lambda: [*_summary_lines(checks, versions), *_version_lines(versions)])
+    else:
+        out.records("flows", checks, (), ok=not failed, versions=versions)
+    out.info(f"checked {plural(len(checks), 'flow')}, {failed:,} with problems; nothing was changed")
+    return Exit.UNHEALTHY if failed else Exit.OK
+
+
+def _to_records(checked: Iterable[FlowCheckResult], out: Output) -> Iterator[FlowCheck]:
+    for n, result in enumerate(checked, 1):
+        if n % PROGRESS_EVERY == 0:
+            out.info(f"{n:,} flows so far")
+        yield FlowCheck(
+            UUID(bytes=result.job_id),
+            result.task,
+            result.ok,
+            result.goes_on,
+            result.waits,
+            result.unasked,
+            result.inserted,
+            result.unknown,
+            result.error,
+            result.stranded,
+            result.replaced,
+            result.unfit,
+            result.reordered,
+            result.version,
+            result.is_newer,
+        )
+
+
+def _count_versions(app: App, checks: Iterable[FlowCheck], only_task: str) -> dict[str, dict[int, int]]:
+    """Return the number of unfinished flows by task and version, for the tasks that have had several versions."""
+    counts = {
+        name: Counter({task._spec.version: 0})
+        for name, task in app.tasks.items()
+        if task._spec.flow == "flow" and only_task in ("", name)
+    }
+    for flow in checks:
+        counts.setdefault(flow.task, Counter())[flow.version] += 1
+    return {task: dict(sorted(flows.items())) for task, flows in sorted(counts.items()) if max(flows) > 1}
+
+
+def _version_lines(versions: Mapping[str, Mapping[int, int]]) -> Iterator[str]:
+    for task, counts in versions.items():
+        parts = [f"{plural(count, 'flow')} of version {version}" for version, count in counts.items()]
+        if (oldest := min(counts)) > 1:
+            parts.insert(0, f"none before version {oldest}")
+        yield safe_text(f"{'versions':<8} {task}: {', '.join(parts)}")
+
+
+def _summary_lines(checks: Iterable[FlowCheck], versioned_tasks: Container[str]) -> Iterator[str]:
+    """Group flows with similar results, and describe one example of each group."""
+    groups: dict[tuple[bool, str, int, str], list[FlowCheck]] = defaultdict(list)
+    for flow in checks:
+        groups[flow.ok, flow.task, flow.version, _VARIABLE_PARTS.sub("", " ".join(_findings(flow)))].append(flow)
+    for (ok, task, version, _), similar in sorted(groups.items()):
+        count = plural(len(similar), "flow") + (f" of version {version}" if task in versioned_tasks else "")
+        yield safe_text(f"{'ok' if ok else 'PROBLEM':<8} {task}: {count}, such as {similar[0].id}")
+        yield from (safe_text(f"{'':<9}{line}") for line in _findings(similar[0]) or ["would finish"])
+        if similar[0].stranded:
+            yield f"{'':<9}stays asleep after the deploy, until you run: relet jobs snooze {similar[0].id} --due now"
+
+
+def _findings(flow: FlowCheck) -> list[str]:
+    if flow.is_newer:
+        return [f"would wait until version {flow.version} is deployed again, because this code is older"]
+    details = {
+        "would fail": flow.error,
+        "needs tasks that this code lacks": listed(flow.unknown_tasks),
+        "recorded, but no longer called": listed(flow.unused),
+        "would run although later steps are done": listed(flow.inserted),
+        "would repeat under another name or key": listed(flow.replaced),
+        "has results that no longer fit": listed(flow.unfit),
+        "would receive results in another order": listed(flow.reordered),
+        "waits for what this code does not reach": listed(flow.stranded),
+        "continues at": listed(flow.next_steps),
+        "keeps waiting for": listed(flow.waits),
+    }
+    return [f"{label}: {detail}" for label, detail in details.items() if detail]

@@ -10,14 +10,13 @@ from collections.abc import Iterator
 
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, format_table
 from relet.cli.parser import Parser, positive_int
-from relet.cli.table import Column, format_table
 from relet.formats.duration import format_us, to_us
 from relet.operations import health
 from relet.records.formatting import ago, percent, plural, short_time, to_epoch_us, uptime
 from relet.records.health import Health, QueueUptime, Uptimes
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from relet.rules.monitoring.uptime import OBJECTIVE
 from relet.runtime.clock import DAY, MINUTE, SECOND
 

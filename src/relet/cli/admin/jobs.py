@@ -8,12 +8,19 @@ from datetime import timedelta
 from functools import partial
 from shlex import quote
 
-from relet.cli.admin.changes import JobAction, SingleAction, apply_action, apply_retry
-from relet.cli.admin.flags import add_dependents_flag, add_job_filter, add_selection_arguments, job_filter_values
+from relet.cli.admin.selection import (
+    JobAction,
+    SingleAction,
+    add_dependents_flag,
+    add_job_filter,
+    add_selection_arguments,
+    apply_action,
+    apply_retry,
+    job_filter_values,
+)
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.formats.duration import format_us, to_us
 from relet.formats.ids import as_uuid
 from relet.job.state import State
@@ -25,7 +32,7 @@ from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo, UsageEntry, ValueInfo
-from relet.records.output import compact, to_output
+from relet.records.record import compact, to_output
 from relet.rules.costs.costs import spent_text, sum_by_unit, unit_of
 
 

@@ -11,12 +11,10 @@ from collections.abc import Iterator
 from functools import partial
 from shlex import quote
 
-from relet.cli.admin.changes import print_still_cancelled
-from relet.cli.admin.flags import add_dependents_flag
+from relet.cli.admin.selection import add_dependents_flag, print_still_cancelled
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.formats.ids import ID_DIGITS, ShortId
 from relet.operations import lines
 from relet.operations.lines import ShownLine

@@ -10,17 +10,14 @@ from typing import Any
 
 from relet.cli.admin.protections import confirm_resume
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, closest_match
-from relet.cli.table import Column
 from relet.errors import NotFound
 from relet.formats.moment import time_text
 from relet.formats.names import queue_name
 from relet.operations import queues
 from relet.operations.breakers import open_breakers
-from relet.operations.operation import Operation
-from relet.operations.partial_update import parse_partial_rule
-from relet.operations.protections import protection_lifted
+from relet.operations.operation import Operation, parse_partial_rule, protection_lifted
 from relet.records.breakers import BreakerStatus
 from relet.records.formatting import ago, plural
 from relet.records.queues import CAP, QueueInfo

@@ -12,15 +12,14 @@ from functools import partial
 from shlex import quote
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, positive_int
-from relet.cli.table import Column
 from relet.errors import Refused
 from relet.job.stored_texts import BACKFILL_PREFIX
 from relet.operations import schedules
 from relet.operations.operation import Operation
 from relet.records.formatting import ago, clock, parse_point_in_time, plural, to_epoch_us
-from relet.records.output import compact, to_output
+from relet.records.record import compact, to_output
 from relet.records.schedules import FiringInfo, RoutineStatus, ScheduleStatus
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.store.port.page import MAX_PAGE_SIZE

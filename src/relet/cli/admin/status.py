@@ -8,15 +8,13 @@ from shlex import quote
 
 from relet.cli.admin import breakers, queues, workers
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser
-from relet.cli.table import Column
 from relet.cli.target import warn_about_sqlite_library
 from relet.operations import status
 from relet.records.formatting import ago, plural, to_epoch_us
-from relet.records.output import safe_text
 from relet.records.queues import HeldJobs
-from relet.records.record import Record
+from relet.records.record import Record, safe_text
 from relet.records.status import ScheduleCounts, Status
 from relet.store.port.rows import HeldBy
 

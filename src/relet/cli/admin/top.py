@@ -14,10 +14,9 @@ from msgspec.structs import replace
 
 from relet.cli.admin import dead, jobs, queues, routines, status, workers
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, Style, format_table
 from relet.cli.parser import Parser
 from relet.cli.screen import Screen, can_draw, full_screen
-from relet.cli.table import Column, Style, format_table
 from relet.errors import ReletError, StoreError
 from relet.formats.duration import to_us
 from relet.formats.moment import time_text
@@ -28,8 +27,8 @@ from relet.operations.status import read_status
 from relet.records.dead import DeadJob
 from relet.records.formatting import ago, to_epoch_us
 from relet.records.jobs import JobInfo
-from relet.records.output import safe_text, to_output
 from relet.records.queues import QueueInfo
+from relet.records.record import safe_text, to_output
 from relet.records.status import Status
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.runtime.clock import SECOND, pause

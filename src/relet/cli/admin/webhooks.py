@@ -7,14 +7,13 @@ from collections.abc import Iterator
 from functools import partial
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands
-from relet.cli.table import Column
 from relet.operations import webhooks
 from relet.operations.operation import Operation
 from relet.operations.webhooks import ShownDelivery
 from relet.records.formatting import ago, clock, plural
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.records.webhooks import Delivery, WebhookInfo
 from relet.rules.webhooks.webhook import EVENTS
 from relet.store.port.page import page_size

@@ -11,16 +11,14 @@ from functools import partial
 from uuid import UUID
 
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
-from relet.cli.table import Column
 from relet.errors import UsageError
 from relet.operations import workers
 from relet.operations.operation import Operation
 from relet.operations.workers import Asked
 from relet.records.formatting import ago, plural, size
-from relet.records.worker_advice import WorkerAdvice
-from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.records.workers import LeaseInfo, WorkerAdvice, WorkerInfo
 
 _WORKER_HELP = "name of a worker, or the beginning of its session id"
 MAX_LEASES = 1_000

@@ -18,9 +18,8 @@ from relet.cli import cluster_health
 from relet.cli.cluster_demo.machines import Machines, three_machines
 from relet.cli.exits import CommandError, Exit
 from relet.cli.lookup import find_app
-from relet.cli.output import Output
+from relet.cli.output import PLAIN, Output
 from relet.cli.processes.web import require_web_packages
-from relet.cli.table import PLAIN
 from relet.errors import NotFound
 from relet.job.state import State
 from relet.records.jobs import JobInfo

@@ -3,8 +3,8 @@
 workload.py    the tasks, and the ledger file in which they record their effects
 processes.py   the supervised processes, and the faults that are injected into them
 scenario.py    the sequence of the demo
-proof.py       the final checks of the ledger and the results
-display.py     the output: a live screen, plain lines or JSON events
+scenario.py       the final checks of the ledger and the results
+processes.py     the output: a live screen, plain lines or JSON events
 """
 
 from __future__ import annotations

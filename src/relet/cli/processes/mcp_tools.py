@@ -26,7 +26,7 @@ from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import check_permission, convert_input, perform
 from relet.operations.registry import BY_NAME, OPERATIONS
 from relet.operations.visitor import Role, Visitor
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.store.port.store import Store

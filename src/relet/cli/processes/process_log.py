@@ -9,8 +9,7 @@ from contextlib import contextmanager
 from relet.cli.output import Output
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
-from relet.logs.formatters import WorkerFormatter
-from relet.logs.output import LineHandler, set_up
+from relet.logs.output import LineHandler, WorkerFormatter, set_up
 from relet.runtime.clock import SystemClock
 from relet.runtime.events import Emitter
 from relet.settings import Settings

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Generator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
+from threading import Event
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,14 +21,26 @@ from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags, add_store_flags, positive_int
 from relet.cli.processes.up_dev import AutoReloader, DevEnvironment
-from relet.cli.processes.up_files import configure_import, configure_systemd
-from relet.cli.processes.up_logs import Console, ConsolePrinter, add_log_subcommands
-from relet.cli.processes.up_status import print_slots, run_describe, run_status, send_request, state_dir_of
-from relet.errors import ReletError, SettingsError, UsageError
+from relet.cli.processes.up_status import (
+    Console,
+    ConsolePrinter,
+    add_log_subcommands,
+    print_slots,
+    run_describe,
+    run_status,
+    send_request,
+    state_dir_of,
+)
+from relet.errors import ReletError, SettingsError, StoreError, UsageError
 from relet.introspection.stdlib import set_exit_code
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
+from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.settings.sources import find_other_table, project_dir
+from relet.store.cluster.config import Cluster, locate
+from relet.store.cluster.etcd_process import find_etcd
+from relet.store.cluster.local import NodeProcess
+from relet.store.cluster.open import local_connection
 from relet.supervise.control import (
     AskStatus,
     Delete,
@@ -40,6 +55,9 @@ from relet.supervise.control import (
 )
 from relet.supervise.program import Program
 from relet.supervise.state_dir import FOLDER
+
+if TYPE_CHECKING:
+    from relet.supervise.pm2_import import Imported
 
 DAEMON_START_TIMEOUT_US = 60 * SECOND
 """How long `--daemon` waits for the processes to start."""
@@ -191,8 +209,6 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
         emit = stack.enter_context(logging_to(settings, replace(out, stderr=printer.supervisor_stream)))
         # Recognize a cluster by its URL prefix, because the supervisor process must not import Relet's database code.
         if settings.url.startswith("cluster:"):
-            from relet.cli.processes.up_node import keep_node_running, wait_until_joined
-
             if not args.no_node:
                 stack.enter_context(keep_node_running(settings.url, printer))
             # `relet up --daemon` has a startup timeout, so spend at most half of it waiting for the other nodes.
@@ -298,3 +314,177 @@ def _find_incompatible_jobs(settings: Settings) -> list[tuple[str, str]]:
             for finding in check_waiting(tasks, store.insights)
             if finding.level == "warning"
         ]
+
+
+# The subcommands of `relet up` that print configuration.
+#
+# `relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml. `relet up systemd` prints a
+# unit that runs `relet up` as a service.
+
+
+_PROCFILE = re.compile(r"procfile(\..+)?|.+\.procfile", re.IGNORECASE)
+
+
+def configure_import(parser: Parser) -> None:
+    parser.set_handler(run_import)
+    parser.add_argument("file", type=Path, metavar="FILE", help="ecosystem.config.js, its JSON or YAML, or a Procfile")
+    parser.add_argument("--env", metavar="NAME", default="", help="apply the ecosystem file's env_NAME on top of env")
+
+
+def run_import(args: Namespace, out: Output) -> None:
+    from relet.supervise.config import TABLE
+    from relet.supervise.pm2_import import toml
+
+    try:
+        imported = _import_programs(args.file, args.env)
+    except OSError as error:
+        raise CommandError(
+            Exit.NOT_FOUND, f"{args.file} cannot be read: {error.strerror}", "Nothing was imported."
+        ) from None
+    for line in toml(imported, TABLE):
+        out.line(line)
+    out.info("Append it to relet.toml, then: relet up")
+    if not any("relet" in str(program.section.get("command")) for program in imported):
+        out.info("Only the listed programs will run. To also run a Relet worker, add the line: [up.primary]")
+
+
+def _import_programs(file: Path, environment: str) -> list[Imported]:
+    from relet.formats.textfile import decode_text_file
+    from relet.settings.envfile import read_env_file
+    from relet.supervise.pm2_import import from_ecosystem, from_procfile
+
+    text = decode_text_file(file.read_bytes(), file)
+    if not _PROCFILE.fullmatch(file.name):
+        return from_ecosystem(text, environment, yaml=file.suffix.lower() in (".yml", ".yaml"))
+    env = file.parent / ".env"  # Foreman, the usual Procfile runner, loads this file for every program.
+    if not env.is_file():
+        return from_procfile(text)
+    env_path = os.path.relpath(env)
+    return [
+        replace(program, section={**program.section, "env_file": env_path}) if program.name else program
+        for program in from_procfile(text, read_env_file(env))
+    ]
+
+
+def configure_systemd(parser: Parser) -> None:
+    parser.set_handler(run_systemd)
+    parser.add_argument(
+        "--user",
+        metavar="NAME",
+        default="",
+        help="print a system unit that runs as this user (default: a user unit)",
+    )
+    parser.add_argument("--node", action="store_true", help="print the unit that runs the cluster node instead")
+
+
+def run_systemd(args: Namespace, out: Output) -> None:
+    from relet.supervise.config import longest_stop_us, programs
+    from relet.supervise.systemd import Service, node_unit, unit
+
+    folder = project_dir(Path.cwd()).resolve()
+    url = Settings.load().url
+    state_dir = state_dir_of(args).folder
+    writable = [path.resolve() for path in (_data_folder(url, folder), state_dir)]
+    extra_folders = list(dict.fromkeys(path for path in writable if not path.is_relative_to(folder)))
+    # Imported here so that the `relet up` supervisor can load this module without loading the database code.
+    from relet.store.open import is_cluster
+
+    relet = [sys.executable, "-m", "relet"]
+    node = f"{folder.name}-node" if is_cluster(url) else ""
+    if args.node and not node:
+        raise CommandError(
+            Exit.USAGE, "this project has no cluster.toml", "Next: relet cluster init, or leave out --node"
+        )
+    if args.node:
+        lines = node_unit(Service([*relet, "cluster", "node"], folder, extra_folders, 0, args.user))
+    else:
+        stop_us = max(map(longest_stop_us, programs(folder)), default=0)
+        flags = [*(["--folder", str(state_dir.resolve())] if args.folder else []), *(["--no-node"] if node else [])]
+        lines = unit(
+            Service([*relet, "up", *flags], folder, extra_folders, stop_us, args.user, node and f"{node}.service")
+        )
+    for line in lines:
+        out.line(line)
+    _print_install_advice(args.user, node if args.node else folder.name, out)
+    if node and not args.node:
+        out.info(f"It needs {node}.service, which the same command prints with --node")
+
+
+def _data_folder(url: str, project: Path) -> Path:
+    from relet.store.open import is_cluster, sqlite_file
+
+    if is_cluster(url):
+        from relet.store.cluster.config import locate
+
+        return locate(url).folder(1).path.parent
+    file = sqlite_file(url)
+    return (project / file).parent if file else project
+
+
+def _print_install_advice(user: str, name: str, out: Output) -> None:
+    """Print how to install the systemd unit.
+
+    Use stderr, because stdout holds the unit and may be redirected to a file.
+    """
+    manager, file = ("systemctl", "/etc/systemd/system") if user else ("systemctl --user", "~/.config/systemd/user")
+    out.info(f"Write it to {file}/{name}.service, then: {manager} daemon-reload && {manager} enable --now {name}")
+    if not user:
+        out.info("To keep it running after you log out: loginctl enable-linger")
+
+
+# Run this machine's node of the cluster store (Relet's replicated database) as a child process of `relet up`.
+#
+# Unlike the supervised programs, the node is not restarted by a reload. It stops only after the workers have stopped.
+
+
+@contextmanager
+def keep_node_running(url: str, printer: ConsolePrinter) -> Generator[None]:
+    """Keep this machine's database cluster node running during the `with` block. Raises SettingsError.
+
+    The node is started whenever it is down.
+    """
+    cluster = locate(url)
+    done = Event()
+    folder = cluster.folder(cluster.local_node())
+    if folder.state() is None:
+        find_etcd()
+
+    def keep_running() -> None:
+        while not done.is_set():
+            if folder.state() is None:
+                child = NodeProcess(cluster.url(folder.number), lambda line: printer.line("node", line.encode()))
+                while child.is_running and not done.wait(0.1):
+                    pass
+                child.stop()
+            done.wait(1)
+
+    thread = Thread(target=keep_running, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
+def wait_until_joined(url: str, out: Output, timeout_us: int | None) -> None:
+    """Wait until this cluster node has connected to another node for the first time.
+
+    Workers and the web server would fail if they started earlier. With a `timeout_us` of None, wait indefinitely.
+    """
+    cluster = locate(url)
+    clock = SystemClock()
+    if _has_joined(cluster):
+        return
+    out.info(
+        f"workers start when node {cluster.local_folder().number} has connected to another node: run `relet up` there too"
+    )
+    started_at = clock.steady()
+    while not _has_joined(cluster) and (timeout_us is None or clock.steady() - started_at < timeout_us):
+        pause(250 * MS)
+
+
+def _has_joined(cluster: Cluster) -> bool:
+    with suppress(StoreError), local_connection(cluster) as link:
+        return link.position().number > 0
+    return False

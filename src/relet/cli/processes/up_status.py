@@ -1,23 +1,33 @@
-"""`relet up status` and `relet up describe`: show the processes that the supervisor manages."""
+"""Show the processes that `relet up` supervises, and their output."""
 
 from __future__ import annotations
 
 import os
+import re
 from argparse import Namespace
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from datetime import datetime
 from pathlib import Path
+from typing import TextIO, cast
 
 from relet.cli.exits import CommandError, Exit
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, Style, format_table
+from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.screen import can_draw, full_screen
-from relet.cli.table import Column, format_table
 from relet.formats.duration import format_us
+from relet.logs.output import LineWriter
 from relet.records.formatting import plural, size
-from relet.records.slots import SlotInfo
-from relet.runtime.clock import SECOND
+from relet.records.record import safe_text
+from relet.records.slots import OutputLine, SlotInfo
+from relet.runtime.clock import MS, SECOND, pause
 from relet.settings.sources import project_dir
 from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
+from relet.supervise.logfiles import SUFFIX, LogFolder, Logs, SlotLine, flush
 from relet.supervise.state_dir import FOLDER, StateDirectory
+
+# `relet up status` and `relet up describe`: show the processes that the supervisor manages.
+
 
 MUST_RUN_VARIABLE = "RELET_UP_MUST_RUN"
 """If it is set, `relet up status` fails once all processes are stopped. The Helm chart's liveness probe relies on it."""
@@ -137,3 +147,188 @@ def _detail_fields(slot: SlotInfo) -> Iterable[tuple[str, object]]:
         ("session", slot.session),
         ("version", slot.version),
     )
+
+
+# Show the output of the processes that `relet up` supervises, in its terminal and through `relet up logs`.
+#
+# Each line is prefixed with the coloured name of the process that printed it. The code calls such a process a slot.
+
+
+COLOURS = ("36", "33", "35", "32", "34", "96", "93", "95", "92", "94")
+MIN_NAME_WIDTH = 8
+SUPERVISOR_NAME = "supervisor"
+_COLOUR = re.compile(rb"\x1b\[[0-9;]*m")
+_NO_LOGS_HINT = (
+    "Under systemd, in a container, or with its output sent to a file, `relet up` keeps no logs of its own: look there "
+    "(journalctl, docker logs)."
+)
+_LEADING_TIMESTAMP = re.compile(r"\A\d\d:\d\d:\d\d\.\d{3} ")
+"""Matches the timestamp at the start of a Relet log line. It is removed because the log file adds its own."""
+POLL_INTERVAL_US = 250 * MS
+"""The interval at which `relet up logs --follow` checks the log files for new lines."""
+
+
+class SlotPrefixes:
+    """Formats the names of supervised processes as padded, coloured line prefixes. Each name keeps its colour."""
+
+    def __init__(self, style: Style) -> None:
+        self._style = style
+        self._known: dict[str, str] = {}
+        self._width = MIN_NAME_WIDTH
+
+    def __call__(self, slot: str) -> str:
+        colour = self._known.setdefault(slot, COLOURS[len(self._known) % len(COLOURS)])
+        self._width = max(self._width, len(slot))
+        return self._style.paint(f"{slot:<{self._width}} |", colour)
+
+
+class Console:
+    """Writes the output of supervised processes to a stream without blocking.
+
+    If the stream's reader is too slow, lines are dropped and counted.
+    """
+
+    def __init__(self, stream: TextIO, style: Style) -> None:
+        self._stream = stream
+        self._names = SlotPrefixes(style)
+        self._lines = LineWriter[str](self._write)
+
+    def print(self, slot: str, line: bytes) -> None:
+        """Queue one line of output from the supervised process named `slot`."""
+        self._lines.add(f"{self._names(slot)} {line.decode(errors='replace').rstrip()}")
+
+    def close(self) -> None:
+        """Write out any buffered output, waiting at most one second."""
+        self._lines.close()
+
+    def _write(self, lines: list[str], dropped: int) -> None:
+        notice = (
+            [f"{dropped} lines are not shown here: the terminal is too slow. See: relet up logs"] if dropped else []
+        )
+        self._stream.write("\n".join([*lines, *notice]) + "\n")
+        self._stream.flush()
+
+
+class ConsolePrinter:
+    """Sends the output of the supervisor and its processes to the console, to log files, or to both."""
+
+    def __init__(self, console: Console | None, logs: LogFolder | None) -> None:
+        self._console = console
+        self._logs = logs
+        self.supervisor_stream = cast("TextIO", _SupervisorStream(self))
+        """A stream for the supervisor's own log lines."""
+
+    def line(self, slot: str, line: bytes) -> None:
+        """Write one line of output from the supervised process named `slot`, without blocking."""
+        if self._console is not None:
+            self._console.print(slot, line)
+        if self._logs is not None:
+            self._logs.write(slot, _COLOUR.sub(b"", line))
+
+    def reopen(self) -> None:
+        """Reopen the log files after an external tool has rotated them."""
+        if self._logs is not None:
+            self._logs.reopen()
+
+    def close(self) -> None:
+        """Write out any buffered output, waiting at most one second."""
+        for sink in (self._console, self._logs):
+            if sink is not None:
+                sink.close()
+
+
+class _SupervisorStream:
+    """A minimal text stream through which a log handler writes the supervisor's own lines."""
+
+    def __init__(self, printer: ConsolePrinter) -> None:
+        self._printer = printer
+
+    def write(self, text: str) -> None:
+        for line in text.splitlines():
+            self._printer.line(SUPERVISOR_NAME, line.encode(errors="backslashreplace"))
+
+    def flush(self) -> None:
+        """Do nothing, because `write` does not buffer any lines."""
+
+
+def add_log_subcommands(subcommands: Subcommands, add_names: Callable[[Parser], None]) -> None:
+    """Add the `logs` and `flush` subcommands to `relet up`."""
+    logs = subcommands.add("logs", "show the output of all processes, merged by time").set_handler(run_logs)
+    logs.add_argument("--lines", metavar="N", type=positive_int, default=20, help="show the last N lines (20)")
+    logs.add_argument("-f", "--follow", action="store_true", help="keep showing new lines until interrupted")
+    logs.add_argument("--grep", metavar="TEXT", default="", help="only lines with this text, ignoring case")
+    add_names(logs)
+    flushed = subcommands.add("flush", "empty the logs").set_handler(run_flush)
+    add_names(flushed)
+
+
+def run_logs(args: Namespace, out: Output) -> None:
+    folder = state_dir_of(args).logs
+    is_selected = _slot_filter(args.names)
+    _find_log_files(folder, is_selected)
+    text = args.grep.casefold()
+    print_lines = _printer(out, follow=args.follow)
+    # Ctrl-C is the normal way to end `relet up logs --follow`, so it is not an error.
+    with closing(Logs(folder, is_selected)) as logs, suppress(KeyboardInterrupt):
+        print_lines(logs.last(args.lines, lambda line: text in line.casefold()))
+        while args.follow:
+            out.flush()
+            pause(POLL_INTERVAL_US)
+            print_lines(logs.more(lambda line: text in line.casefold()))
+
+
+def run_flush(args: Namespace, out: Output) -> None:
+    files = _find_log_files(state_dir_of(args).logs, _slot_filter(args.names))
+    for file in files:
+        flush(file)
+    out.info(f"emptied: {', '.join(file.name.removesuffix(SUFFIX) for file in files)}")
+
+
+def _slot_filter(names: Iterable[str]) -> Callable[[str], bool]:
+    """Return a predicate that tests whether the name of a supervised process matches one of `names`.
+
+    "worker-2" matches only that process, and "worker" matches all processes of that program. If `names` is empty, every
+    process matches.
+    """
+    pattern = re.compile("|".join(rf"{re.escape(name)}(-\d+)?" for name in names) or ".*")
+    return lambda slot: pattern.fullmatch(slot) is not None
+
+
+def _find_log_files(folder: Path, is_selected: Callable[[str], bool]) -> list[Path]:
+    files = {file.name.removesuffix(SUFFIX): file for file in folder.glob(f"*{SUFFIX}")}
+    selected = [files[slot] for slot in sorted(files) if is_selected(slot)]
+    if not selected:
+        known = ", ".join(sorted(files))
+        raise CommandError(
+            Exit.NOT_FOUND,
+            f"there is no such log in {folder}",
+            f"Choose from: {known}." if known else _NO_LOGS_HINT,
+            "relet up status",
+        )
+    return selected
+
+
+def _printer(out: Output, *, follow: bool) -> Callable[[list[SlotLine]], None]:
+    names = SlotPrefixes(out.style)
+
+    def text(lines: list[SlotLine]) -> None:
+        for line in lines:
+            message = _LEADING_TIMESTAMP.sub("", safe_text(line.text))
+            out.line(f"{out.style.dim(_local_time(line.at))} {names(line.slot)} {message}")
+
+    def record(lines: list[SlotLine]) -> None:
+        records = [OutputLine(at=line.at, slot=line.slot, text=safe_text(line.text)) for line in lines]
+        for output_line in records if follow else ():
+            out.record(output_line, list)
+        if not follow:
+            out.records("lines", records, ())
+
+    return text if out.form == "text" else record
+
+
+def _local_time(timestamp: str) -> str:
+    """Format an ISO timestamp in this host's time zone."""
+    try:
+        return datetime.fromisoformat(timestamp).astimezone().strftime("%m-%d %H:%M:%S.%f")[:-3]
+    except ValueError:
+        return timestamp

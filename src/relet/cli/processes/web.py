@@ -97,8 +97,8 @@ def require_web_packages() -> None:
 def run(args: Namespace, out: Output) -> None:
     require_web_packages()
     from relet.cli.target import load_app_or_empty
+    from relet.web.proxy import parse_sign_on
     from relet.web.serve import serve, server_options
-    from relet.web.sign_on import parse_sign_on
     from relet.work.signals import enable_stack_dumps
 
     enable_stack_dumps()

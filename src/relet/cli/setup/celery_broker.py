@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING
 
 from relet.cli.exits import CommandError, Exit
 from relet.cli.host import CommandHost
-from relet.cli.output import Output
+from relet.cli.output import Column, Output, format_table
 from relet.cli.parser import Parser, add_confirmation_flags
-from relet.cli.table import Column, format_table
 from relet.cli.target import load_app_or_empty
 from relet.errors import Refused, StoreError
 from relet.records.formatting import plural
@@ -18,8 +17,7 @@ from relet.runtime.clock import SECOND, SystemClock
 
 if TYPE_CHECKING:
     from relet.contrib.celery.bridge import Bridge
-    from relet.contrib.celery.broker_move import QueueMove
-    from relet.contrib.celery.old_broker import OldBroker, Remainder
+    from relet.contrib.celery.broker_move import OldBroker, QueueMove, Remainder
 
 _PROGRESS_INTERVAL_US = 2 * SECOND
 _REPEAT = "No task was lost. Next: remove the cause, and run the same command again."
@@ -42,7 +40,7 @@ def configure(parser: Parser) -> None:
 
 def run(_host: CommandHost, args: Namespace, out: Output) -> None:
     bridge = _load_bridge(args, out)
-    from relet.contrib.celery.old_broker import BrokerFailed, open_old_broker
+    from relet.contrib.celery.broker_move import BrokerFailed, open_old_broker
 
     try:
         with open_old_broker(bridge.celery) as (broker, url):

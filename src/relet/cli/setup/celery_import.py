@@ -26,7 +26,7 @@ from relet.codec import encode_by_name
 from relet.errors import UsageError
 from relet.formats.names import queue_name, task_name
 from relet.formats.textsafe import describe
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from relet.rules.schedules.recurrence import Recurrence
 
 _DAYS_BY_WEEK = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}

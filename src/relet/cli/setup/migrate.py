@@ -9,7 +9,7 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_output_flags, add_store_flags
 from relet.cli.target import resolve_settings
 from relet.records.formatting import plural
-from relet.store.db.migrate import SchemaStep
+from relet.store.db.tables import SchemaStep
 from relet.store.schema import SchemaState, bring_up_to_date, read_schema_state
 
 _INSTALL_NEWER = "Next: upgrade Relet here. This version must not write to the newer schema."

@@ -12,8 +12,14 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from relet.app.tasks.atomic import ReceiptKey, call_atomically, with_copied_arguments
-from relet.app.tasks.atomic_options import checked_database, is_atomic_attribute, is_isolation_attribute
+from relet.app.tasks.atomic import (
+    ReceiptKey,
+    call_atomically,
+    checked_database,
+    is_atomic_attribute,
+    is_isolation_attribute,
+    with_copied_arguments,
+)
 from relet.app.tasks.awaitables import is_async
 from relet.contrib.celery.atomic_next_steps import NextSteps, give_links_stable_ids
 from relet.contrib.celery.bridge import Bridge

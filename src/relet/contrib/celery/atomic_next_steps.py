@@ -13,7 +13,7 @@ from uuid import UUID, uuid5
 
 from relet.contrib.celery.messages import Message
 from relet.introspection.celery import replace_links
-from relet.job.idempotency import key_digest
+from relet.job.keys import key_digest
 
 Signature = Mapping[str, Any]
 

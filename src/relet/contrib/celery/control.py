@@ -8,11 +8,10 @@ from typing import Any, cast
 
 from relet.app import App
 from relet.contrib.celery.bridge import Bridge
-from relet.contrib.celery.endings import celery_id
 from relet.contrib.celery.history import has_backend, revoked_key
-from relet.contrib.celery.interrupts import request_signal
 from relet.contrib.celery.messages import Route, node_name, unpack
-from relet.contrib.celery.run import CURRENT_RUN
+from relet.contrib.celery.run import CURRENT_RUN, request_signal
+from relet.contrib.celery.services import celery_id
 from relet.errors import ReletError, UsageError
 from relet.formats.envelope import require_decrypted
 from relet.formats.moment import from_at, time_text

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import signal
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from threading import current_thread, main_thread
+from functools import partial
+from math import isfinite
+from threading import Timer, current_thread, local, main_thread
 from typing import Any, NamedTuple, NoReturn
 
 from msgspec.structs import replace
@@ -16,26 +20,29 @@ from relet.contrib.celery.backend import Backend
 from relet.contrib.celery.bridge import KEEP_US, Bridge
 from relet.contrib.celery.history import (
     LastRun,
+    forgotten_key,
     never_began,
     read_last_run,
     revoked_key,
     save_last_run,
     stored_success,
 )
-from relet.contrib.celery.interrupts import soft_time_limit
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import NEW_ID, Message, Route, node_name, pack, unpack
 from relet.contrib.celery.reporting import send_to_sentry
 from relet.contrib.celery.schedules import entry_options
-from relet.errors import Verdict
-from relet.formats.textsafe import describe
+from relet.errors import StoreError, UsageError, Verdict
+from relet.formats.textsafe import describe, storable_text
 from relet.introspection import celery as internals
-from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states
+from relet.introspection.celery import Traced, exceptions, kombu_json, signals, states, wrap_backend
 from relet.job.job import Claim, options_of
 from relet.job.outcome import Cancel, Concluded, Ended, Outcome, Reject, RetryLater
-from relet.runtime.clock import DAY, SECOND
+from relet.job.state import State
+from relet.logs import get_logger
+from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.runtime.forksafe import cached_property
 from relet.store.connections.current import RUNNING
+from relet.store.jobs.adapters import erase_result, schedule_end_notice, set_progress
 from relet.store.port.rows import AttemptRow, JobRow
 
 CURRENT_RUN: ContextVar[TaskCall] = ContextVar("relet_celery_run")
@@ -349,3 +356,176 @@ def _is_expected(task: Any, error: BaseException) -> bool:
 
 def _expected(error: BaseException) -> Concluded:
     return Concluded(Outcome(Ended.REJECT, error=describe(error), is_expected=True))
+
+
+# Keep a task's job in step with its result, whichever backend stores that result.
+#
+# Celery has no signal for `update_state`, `forget` or `get`, so the backend's methods are wrapped.
+
+
+MAX_UNCOMMITTED = 1000
+STATE_CHARS = 100
+
+
+class ResultWatcher(local):
+    """Follows what the application does with results. Each thread sees its own attributes."""
+
+    def __init__(self, bridge: Bridge) -> None:
+        self._bridge = bridge
+        self._uncommitted: dict[str, bytes] = {}
+        """The latest jobs that this thread has sent in a transaction, by the Celery ids that wait for them."""
+        self._last_progress: object = None
+
+    def watch(self, backend: Any) -> None:
+        """Wrap the methods of a result backend, unless that has been done."""
+        wrap_backend(backend, store=self._store_result, wait=self._wait, forget=self._forget)
+
+    def note_uncommitted(self, job_id: bytes, task_ids: Iterable[str]) -> None:
+        """Remember that these ids get no result before the transaction with this job has committed."""
+        self._uncommitted.update(dict.fromkeys(task_ids, job_id))
+        while len(self._uncommitted) > MAX_UNCOMMITTED:
+            del self._uncommitted[next(iter(self._uncommitted))]
+
+    def _wait(self, wait: Callable[..., Any], result: Any, *args: Any, **options: Any) -> Any:
+        if self._uncommitted and self._bridge.commits_at_once():
+            self._uncommitted.clear()
+        for each in getattr(result, "results", [result]) if self._uncommitted else ():
+            if self._is_uncommitted(each.id) and not each.ready():
+                raise exceptions.TimeoutError(
+                    f"Task {each.id} cannot run before this transaction commits, so its result would never come. Wait "
+                    "after the commit, or on PostgreSQL give the task the option relet_join_transaction=False."
+                )
+        return wait(result, *args, **options)
+
+    def _is_uncommitted(self, task_id: str) -> bool:
+        job_id = self._uncommitted.get(task_id)
+        return job_id is not None and self._bridge.read(lambda store: store.insights.job(job_id)) is None
+
+    def _store_result(
+        self, store: Callable[..., Any], task_id: str, result: Any, state: Any, *args: Any, **options: Any
+    ) -> Any:
+        stored = store(task_id, result, state, *args, **options)
+        if _is_progress(state, result) and (call := CURRENT_RUN.get(None)) and (claim := call.claim_of(task_id)):
+            self._report_progress(claim, _percent(result), storable_text(str(state or ""), STATE_CHARS))
+        return stored
+
+    def _report_progress(self, claim: Claim, percent: float, state: str) -> None:
+        """Show the state's name as the job's progress. Its details are left out, because they may hold secrets."""
+        if (run := RUNNING.get(None)) is not None:
+            run.context.progress(percent, state)
+            return
+        # In the pool of Celery's own worker, each report is a write, so one a second is enough.
+        bridge = self._bridge
+        progress = (claim.job_id, state, bridge.app.clock.steady() // SECOND)
+        if progress != self._last_progress:
+            self._last_progress = progress
+            with suppress(StoreError):
+                bridge.write(partial(set_progress, claim, percent, state))
+
+    def _forget(self, forget: Callable[[str], object], task_id: str) -> None:
+        forget(task_id)
+        try:
+            self._erase_copies(str(task_id))
+        except StoreError as error:
+            get_logger("relet.celery").warning("the job of task %s still shows its result: %s", task_id, error)
+
+    def _erase_copies(self, task_id: str) -> None:
+        bridge = self._bridge
+        for job in bridge.jobs_of(task_id):
+            if not options_of(job.options).is_adapted:  # The job of a native task has the only copy.
+                continue
+            if job.state is State.SUCCEEDED:
+                bridge.write(partial(erase_result, job.id))
+            elif job.state is State.RUNNING:  # `get()` returns before the job ends, so leave this to `services.py`.
+                bridge.put(forgotten_key(job.id), "")
+                bridge.write(partial(schedule_end_notice, job.id, 0))
+
+
+def _is_progress(state: object, meta: object) -> bool:
+    """Return whether the task has stored this state, and not Celery, whose STARTED names the task's process."""
+    if state in (states.STARTED, states.PENDING):
+        return isinstance(meta, Mapping) and "pid" not in meta
+    return state not in states.ALL_STATES
+
+
+def _percent(meta: Any) -> float:
+    """Return the percentage in the forms that Celery's manual and celery-progress use, or else 0."""
+    with suppress(TypeError, ValueError, LookupError, ArithmeticError):
+        percent = float(meta["percent"] if "percent" in meta else 100 * meta["current"] / meta["total"])
+        return min(100, max(0, percent)) if isfinite(percent) else 0
+    return 0
+
+
+# Interrupt a task with a signal, as Celery does: at its soft time limit, or for `revoke(signal=…)`.
+
+
+@contextmanager
+def soft_time_limit(request: Any) -> Generator[None]:
+    """Raise `SoftTimeLimitExceeded` in the block at the request's limit. As in Celery, a pool of threads has none.
+
+    It uses SIGUSR1 as Celery does, which leaves the alarm signal to the task, and which a revoke can send too.
+    """
+    if current_thread() is not main_thread():
+        yield
+        return
+    task = request.task
+    seconds = request.time_limits[1] or task.soft_time_limit or task.app.conf.task_soft_time_limit
+
+    def expire() -> None:
+        _signal_task(signal.SIGUSR1)
+        request.on_timeout(True, seconds)
+
+    def interrupt(_number: int, _frame: object) -> None:
+        if is_running:
+            raise exceptions.SoftTimeLimitExceeded
+
+    is_running = True
+    signal.signal(signal.SIGUSR1, interrupt)  # It stays installed, because a late signal would kill the process.
+    timer = Timer(seconds, expire) if seconds else None
+    if timer:
+        timer.start()
+    try:
+        yield
+    finally:
+        is_running = False
+        if timer:
+            timer.cancel()
+            timer.join()
+
+
+def request_signal(bridge: Bridge, job_id: bytes, name: str | int) -> None:
+    """Record the signal with which the coming cancel must interrupt this job. Raises UsageError for an unknown one."""
+    bridge.put(_signal_key(job_id), _to_name(name), HOUR)
+
+
+def send_requested_signal(bridge: Bridge, job_id: bytes) -> bool:
+    """Send the signal that a revoke has named, if the task has a handler for it. Return whether it was sent."""
+    number = signal.Signals[requested_signal(bridge, job_id)]
+    if number == signal.SIGTERM or not callable(signal.getsignal(number)):
+        return False
+    _signal_task(number)
+    return True
+
+
+def requested_signal(bridge: Bridge, job_id: bytes) -> str:
+    """Return the name of the signal for this cancelled job."""
+    with suppress(StoreError):
+        return bridge.get(_signal_key(job_id)) or "SIGTERM"
+    return "SIGTERM"
+
+
+def _signal_task(number: int) -> None:
+    signal.pthread_kill(main_thread().ident or 0, number)
+
+
+def _signal_key(job_id: bytes) -> str:
+    return f"celery-signal-{job_id.hex()}"
+
+
+def _to_name(given: str | int) -> str:
+    with suppress(ValueError):
+        return signal.Signals(given).name
+    name = f"SIG{str(given).upper().removeprefix('SIG')}"
+    if name not in signal.Signals.__members__:
+        raise UsageError(f"There is no signal {given!r}. The task was not revoked. Name one such as SIGTERM.")
+    return name

@@ -16,8 +16,7 @@ from relet.codec import Codec, encode, encode_by_name
 from relet.context import Context
 from relet.contrib.celery.atomic import check_atomic
 from relet.contrib.celery.bridge import MAX_MESSAGE_BYTES, Bridge
-from relet.contrib.celery.jobs import longest_limit_us
-from relet.contrib.celery.limits import limits_of
+from relet.contrib.celery.jobs import limits_of, longest_limit_us
 from relet.contrib.celery.routing import routed_queue
 from relet.contrib.celery.run import NewRun, Run, run_job
 from relet.errors import DefinitionError
@@ -26,7 +25,7 @@ from relet.formats.envelope import require_decrypted
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.names import task_name
 from relet.job.job import MAX_CRASHES
-from relet.job.retry import Retry
+from relet.job.settlement import Retry
 
 MAX_SHOWN_RESULT_BYTES = 16 * 1024
 

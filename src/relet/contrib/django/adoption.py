@@ -14,8 +14,7 @@ from typing import Any, TypeVar, Unpack, overload
 from asgiref.sync import sync_to_async
 from django.utils import timezone
 
-from relet.app.tasks.atomic import call_atomically, with_copied_arguments
-from relet.app.tasks.atomic_options import checked_database, is_serializable
+from relet.app.tasks.atomic import call_atomically, checked_database, is_serializable, with_copied_arguments
 from relet.app.tasks.options import TaskOptions, check_option_names
 from relet.context import current
 from relet.contrib.django import results
@@ -25,8 +24,8 @@ from relet.contrib.django.results import Arguments, Status, set_fields
 from relet.errors import DefinitionError, StoreError, Verdict
 from relet.formats.moment import from_at
 from relet.formats.textsafe import describe, stack_of
+from relet.job.job import NORMAL
 from relet.job.outcome import Cancel, Snooze
-from relet.job.priority import NORMAL
 from relet.logs import get_logger
 from relet.records import AttemptInfo
 from relet.store.connections.current import RUNNING

@@ -20,7 +20,7 @@ from relet.contrib.django.project import app
 from relet.contrib.django.results import Arguments, as_json
 from relet.errors import NotFound
 from relet.formats.moment import from_at
-from relet.job.priority import NORMAL
+from relet.job.job import NORMAL
 from relet.store.external_tx.django import find_django_transaction
 
 

@@ -15,7 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from msgspec.structs import replace
 
 from relet.errors import SettingsError, UsageError
-from relet.formats.localtime import zone_of
+from relet.formats.cron import zone_of
 from relet.formats.suggest import nearest
 from relet.settings import Settings
 from relet.settings.setting import Given

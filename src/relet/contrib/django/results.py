@@ -13,9 +13,9 @@ from django.utils import timezone
 
 from relet.contrib.django.framework import base, normalize_json
 from relet.contrib.django.project import app
+from relet.job.job import NORMAL
 from relet.job.newer_code import is_left_to_newer_code
 from relet.job.outcome import Ended
-from relet.job.priority import NORMAL
 from relet.job.state import State
 from relet.records import AttemptInfo, JobInfo
 

@@ -18,8 +18,7 @@ from relet.app.tasks.task import AnyTask
 from relet.formats.duration import Duration
 from relet.introspection.test_runners import add_unittest_cleanup
 from relet.runtime.clock import ManualClock
-from relet.testing.harness import CrashPoint, Harness
-from relet.testing.job_search import Result
+from relet.testing.harness import CrashPoint, Harness, Result
 
 
 class ProjectHarness(Harness):

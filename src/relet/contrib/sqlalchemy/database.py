@@ -22,17 +22,17 @@ from relet.contrib.sqlalchemy.engines import (
     begin_on_sqlite,
     bind_for_writes,
     find_bind,
+    follow_failovers,
+    has_listener_run,
     in_greenlet,
     is_autocommit,
+    limited_begin,
     make_serializable,
     sql_on,
+    watch_runs,
 )
-from relet.contrib.sqlalchemy.failover import follow_failovers, limited_begin
-from relet.contrib.sqlalchemy.other_sessions import watch_engine, watch_flask_sessions
-from relet.contrib.sqlalchemy.run_events import has_listener_run, watch_runs
-from relet.contrib.sqlalchemy.scoped import install_registry
-from relet.contrib.sqlalchemy.task_session import task_session
-from relet.contrib.sqlalchemy.transaction import CallersTransaction, TaskTransaction
+from relet.contrib.sqlalchemy.task_session import install_registry, task_session
+from relet.contrib.sqlalchemy.transaction import CallersTransaction, TaskTransaction, watch_engine, watch_flask_sessions
 from relet.errors import DefinitionError, UsageError
 from relet.introspection.sqlalchemy import (
     binds_of,

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import closing, suppress
-from contextvars import Context
+import os
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
+from contextvars import Context, ContextVar
+from functools import partial
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, exc
+from sqlalchemy import Connection, Dialect, Engine, exc
+from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session
+from sqlalchemy.pool import ConnectionPoolEntry
 
-from relet.introspection.sqlalchemy import as_if_flushing, engine_isolation_level, flask_engine
-from relet.store.external_tx.application import Sql, checked_vendor
+from relet.integrations import Integration
+from relet.introspection.sqlalchemy import (
+    add_listener,
+    as_if_flushing,
+    engine_isolation_level,
+    expire_pool,
+    flask_engine,
+    has_listener,
+    wrap_dialect_method,
+)
+from relet.job.error_matching import is_read_only
+from relet.store.connections.current import RUNNING
+from relet.store.external_tx.application import Sql, atomic_transaction, checked_vendor
+from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S, limited_wait
 from relet.store.external_tx.sqlalchemy_sessions import blocking, flask_session_class
 from relet.store.external_tx.sqlalchemy_writes import own_statement
 
@@ -91,3 +107,108 @@ def begin_on_sqlite(connection: Connection) -> None:
     driver: Any = connection.connection.driver_connection
     if connection.dialect.name == "sqlite" and not driver.in_transaction:
         connection.exec_driver_sql("begin immediate")
+
+
+# Lead the jobs that use an engine to the new primary after a failover. Outside of jobs, the engine is left alone.
+#
+# The old primary may be silent, so that a ping or a new connection hangs. Or it may be read-only, so that its
+# connections look healthy and would stay in the pool for ever.
+
+
+_TIMEOUT_ARGUMENTS = {"psycopg": "connect_timeout", "psycopg2": "connect_timeout", "asyncpg": "timeout"}
+_LIMITED_WAITS = Integration(
+    "limit how long a job waits for a silent database",
+    requires="SQLAlchemy 2.0 or 2.1",
+    uses=("sqlalchemy.engine.default:DefaultDialect.connect", "sqlalchemy.engine.default:DefaultDialect.do_ping"),
+)
+_BEGINNING: ContextVar[ExitStack | None] = ContextVar("relet_beginning", default=None)
+"""Set while an atomic run begins its transaction."""
+
+
+def follow_failovers(engine: Engine) -> None:
+    """Prepare the engine of a `Database`. This may be repeated."""
+    dialect = engine.dialect
+    if dialect.name == "sqlite" or "relet_follows_failovers" in vars(dialect):
+        return
+    vars(dialect)["relet_follows_failovers"] = True
+    add_listener(engine, "handle_error", _expire_pool_if_read_only)
+    if (argument := _TIMEOUT_ARGUMENTS.get(dialect.driver)) and _LIMITED_WAITS.fits():
+        wrap_dialect_method(engine, "connect", partial(_connect, argument))
+        wrap_dialect_method(engine, "do_ping", partial(_ping, dialect))
+        add_listener(engine.pool, "checkout", _on_checkout, insert=True)
+
+
+@contextmanager
+def limited_begin() -> Generator[None]:
+    """Limit each wait for the server in a block that begins a run's transaction."""
+    with ExitStack() as waits:
+        token = _BEGINNING.set(waits)
+        waits.callback(_BEGINNING.reset, token)
+        yield
+
+
+def _connect(argument: str, connect: Callable[..., Any], /, *args: Any, **params: Any) -> Any:
+    # Only an atomic run is postponed at no cost. A plain task may rely on a long wait, as for a server that sleeps.
+    if _BEGINNING.get() is not None and "PGCONNECT_TIMEOUT" not in os.environ:
+        params.setdefault(argument, CONNECT_TIMEOUT_S)
+    return connect(*args, **params)
+
+
+def _ping(dialect: Dialect, ping: Callable[[Any], bool], connection: Any) -> bool:
+    if _BEGINNING.get() is None and RUNNING.get(None) is None:
+        return ping(connection)
+    with limited_wait(dialect.get_driver_connection(connection)):
+        return ping(connection)
+
+
+def _on_checkout(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+    """Cover the statements of the application's listeners of `checkout` and `begin`."""
+    if (waits := _BEGINNING.get()) is not None:
+        waits.enter_context(limited_wait(entry.driver_connection))
+
+
+def _expire_pool_if_read_only(context: ExceptionContext) -> None:
+    if RUNNING.get(None) is not None and context.connection is not None and is_read_only(context.original_exception):
+        expire_pool(context.connection)
+
+
+# Show an atomic task's transaction what happens on its engine: unlocks, conflicts, and listeners that precede the task.
+
+
+def watch_runs(engine: Engine) -> None:
+    """Listen to the engine of a `Database`. This may be repeated."""
+    if engine.dialect.name != "sqlite" and not has_listener(engine, "before_cursor_execute", _on_statement):
+        add_listener(engine, "handle_error", _on_error, retval=True)
+        add_listener(engine, "before_cursor_execute", _on_statement, retval=True)  # Otherwise it would be wrapped.
+
+
+def has_listener_run(connection: Connection) -> bool:
+    """Return whether a listener of the application has prepared a transaction that has just begun.
+
+    Most listeners of `checkout` only observe the pool, so one counts only if it has left a statement in the transaction.
+    On SQLite, a listener of `begin` is the usual way to make transactions work.
+    """
+    return connection.dialect.name != "sqlite" and (
+        _has_own(connection.dispatch.begin)
+        or (_has_own(connection.engine.pool.dispatch.checkout) and has_driver_transaction(connection))
+    )
+
+
+def _has_own(listeners: Any) -> bool:
+    return any(not getattr(each, "__module__", "").startswith(("relet.", "sqlalchemy.")) for each in listeners)
+
+
+def _on_statement(
+    _connection: Connection, _cursor: object, statement: object, params: object, *_details: object
+) -> tuple[object, object]:
+    if (transaction := atomic_transaction()) is not None:
+        transaction.outermost.note_statement(statement)
+    return statement, params
+
+
+def _on_error(context: ExceptionContext) -> BaseException | None:
+    transaction = atomic_transaction()
+    if transaction is None or context.connection is not transaction.connection or context.sqlalchemy_exception is None:
+        return None
+    context.sqlalchemy_exception.__cause__ = context.original_exception  # SQLAlchemy sets this only if it raises it.
+    return transaction.outermost.conflict_from(context.sqlalchemy_exception)

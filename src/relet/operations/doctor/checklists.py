@@ -22,7 +22,7 @@ from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.monitoring.uptime import CLEAN_EXITS, OBJECTIVE
 from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.backup import BACKUP_ACTION
-from relet.store.port.costs import CostFilter
+from relet.store.port.metrics import CostFilter
 from relet.store.port.rows import QueueRow, SessionRow
 
 WEEK = 7 * DAY

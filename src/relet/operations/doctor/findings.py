@@ -12,7 +12,7 @@ import msgspec
 
 from relet.formats.textsafe import one_line
 from relet.operations.problems.snapshot import Snapshot
-from relet.records.output import safe_text
+from relet.records.record import safe_text
 from relet.records.status import Finding
 from relet.settings import Settings
 from relet.store.port.store import Insights, Store

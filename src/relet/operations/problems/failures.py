@@ -19,9 +19,9 @@ from relet.operations.problems.failure_groups import FailureGroup, commonest_rec
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.cause import cause_key, display_line
-from relet.rules.monitoring.losses import CRITICAL_JOBS, CRITICAL_SHARE, MAJORITY, MAX_GAP_US, Outcomes, lasting_loss
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.health import CRITICAL_JOBS, CRITICAL_SHARE, MAJORITY, MAX_GAP_US, Outcomes, lasting_loss
 from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.port.problems import MAX_FAILED_JOBS, MAX_STUCK_JOBS, FailedJob, StuckReason
 

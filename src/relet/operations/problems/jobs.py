@@ -14,14 +14,13 @@ from msgspec.structs import replace
 from relet.formats.envelope import PREFIX
 from relet.formats.ids import id_text
 from relet.formats.textsafe import clip
-from relet.job.flow_versions import version_in, version_need
+from relet.job.requirements import version_in, version_need
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
-from relet.records.output import compact, redact_data
-from relet.records.record import decode_object, decode_string_list
-from relet.rules.limits.keyed_limits import FOREVER
-from relet.rules.monitoring.severity import Severity
+from relet.records.record import compact, decode_object, decode_string_list, redact_data
+from relet.rules.limits.limits import FOREVER
+from relet.rules.monitoring.alerts import Severity
 from relet.store.port.problems import MAX_STUCK_JOBS, StuckJobs, StuckReason
 
 MAX_BLOCKED_LINES = 20

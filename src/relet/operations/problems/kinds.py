@@ -9,7 +9,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import Severity
 from relet.store.port.alerts import SilenceRow
 
 

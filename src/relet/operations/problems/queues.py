@@ -10,23 +10,21 @@ from msgspec.structs import replace
 from relet.formats.duration import format_us
 from relet.formats.envelope import NEED
 from relet.formats.ids import id_text
-from relet.job.flow_versions import version_in
-from relet.job.requirements import VERSION_NEEDS, is_internal
+from relet.job.requirements import VERSION_NEEDS, is_internal, version_in
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
-from relet.operations.problems.late_work import late_work
-from relet.operations.problems.max_wait import past_max_wait
 from relet.operations.problems.runs import held_by_runs, tasks_of
 from relet.operations.problems.snapshot import Snapshot
+from relet.operations.problems.waits import late_work, past_max_wait
 from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import QueueInfo
 from relet.records.record import decode_string_list
 from relet.rules.costs.budget import by_budget, is_by_budget
 from relet.rules.limits.breaker import TASK, queue_breaker, task_breaker
 from relet.rules.limits.limits import BY_MAX_BACKLOG
+from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.run_conditions import LiveWorker
-from relet.rules.monitoring.severity import Severity
 from relet.rules.webhooks import webhook
-from relet.rules.why.worker_advice import WorkerKind, worker_to_start
+from relet.rules.why.words import WorkerKind, worker_to_start
 from relet.store.port.problems import ReadyJob
 
 _BUDGETS = "relet budgets ls"

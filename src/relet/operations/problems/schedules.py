@@ -9,15 +9,15 @@ from shlex import quote
 from msgspec.structs import replace
 
 from relet.errors import UsageError
+from relet.formats.cron import zone_of
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
-from relet.formats.localtime import zone_of
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.runs import LONG_RUN_US, hung_runs, is_overdue
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.cause import display_line
-from relet.rules.monitoring.severity import Severity
 from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.alerts import BEAT_RECORD_US

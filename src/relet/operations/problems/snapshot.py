@@ -18,10 +18,9 @@ from relet.operations.problems.kinds import Problem
 from relet.records.formatting import plural
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
-from relet.records.worker_advice import WorkerAdvice
-from relet.records.workers import WorkerInfo
+from relet.records.workers import WorkerAdvice, WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
-from relet.rules.monitoring.losses import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
+from relet.rules.monitoring.health import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
 from relet.rules.monitoring.run_conditions import LiveWorker, serves
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.monitoring.uptime import CLEAN_EXITS

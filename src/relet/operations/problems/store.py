@@ -1,17 +1,24 @@
-"""Detect problems of the store itself, such as failed nodes."""
+"""Detect problems of the store itself, and enqueues that are stuck on their way into it."""
 
 from __future__ import annotations
 
 import shlex
 from functools import lru_cache
 
+from relet.formats.suggest import nearest
+from relet.formats.textsafe import shown
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.cluster import ClusterHealth, is_degraded
 from relet.records.formatting import plural
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import MINUTE, SECOND
+from relet.store.external_tx.outbox import peek
 from relet.store.move.leftovers import abandoned_stores, move_started_at
 from relet.store.node_status import has_several_nodes, query_nodes
+from relet.store.port.inbox import MAX_WAIT_US, InboxGroup, Obstacle, OutboxStall
+
+# Detect problems of the store itself, such as failed nodes.
+
 
 NODE_QUERY_INTERVAL_US = 10 * SECOND
 _ADVICE = "relet cluster health"
@@ -75,3 +82,90 @@ def _query_once_per_interval(url: str, _interval: int) -> ClusterHealth:
     dashboard would connect to every node each second.
     """
     return ClusterHealth.of(query_nodes(url))
+
+
+# Detect stalled enqueues from plain SQL.
+#
+# An application can enqueue by inserting a row into the inbox table, and a worker then turns that row into a job. This
+# module reports rows that no worker has picked up.
+
+
+INBOX_MAX_WAIT_US = MINUTE
+
+
+def stalled_inbox(snapshot: Snapshot) -> Problems:
+    """Report rows that were inserted by SQL to enqueue a job, but have not become jobs after a minute.
+
+    The rows are grouped by task, and each report includes the likely reason.
+    """
+    for group in snapshot.store.insights.inbox(snapshot.cap):
+        if snapshot.now - group.oldest_at > INBOX_MAX_WAIT_US:
+            cause, advice = _explain_wait(group, snapshot)
+            task = shown(group.task)
+            what = f"{snapshot.count(group.rows, 'row')} of task {task} stuck in the inbox: {cause}"
+            causes = (Kind.NO_WORKER, Kind.QUEUE_CLOSED.key(group.closed_queue))
+            quiet = snapshot.is_recent(group.oldest_at)
+            yield Problem(
+                Kind.INBOX_STALLED, task, "warning", what, advice, group.oldest_at, "/workers", causes, quiet=quiet
+            )
+
+
+def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
+    """Return why rows that were enqueued by SQL INSERT have not become jobs, and what to do about it."""
+    if any(queue.name == group.closed_queue and queue.closed_at for queue in snapshot.queues):
+        return f"queue {group.closed_queue} is drained or full", "see who closed it and why: relet queues ls"
+    known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}
+    if group.task in known:
+        return (
+            "the workers are behind, cannot write the jobs, or run a version of Relet without the inbox",
+            "look for maintenance errors in the workers' logs, and upgrade old workers",
+        )
+    closest = next((task for task in sorted(known) if task.endswith(f".{group.task}")), None)
+    if closest := closest or nearest(group.task, known):
+        return "no live worker knows this task", f"if you meant {closest}, correct the column task of these rows"
+    return "no live worker knows this task", "start a worker that declares it, or delete these rows"
+
+
+# Detect jobs and events that are stuck in the outbox of the application's database.
+#
+# Workers report the rows that they cannot relay. Rows that no worker has seen are found only if this process has loaded
+# the app, which alone knows that database.
+
+
+_EXPLANATIONS = {
+    Obstacle.UNKNOWN: (
+        "no worker relays them",
+        "start a worker of this app, with the current code, and look for errors in its log",
+    ),
+    Obstacle.QUEUE_CLOSED: ("queue {} is drained or full", "see who closed it and why: relet queues ls"),
+    Obstacle.KEY_MISSING: ("a worker lacks the encryption key {}", "add that key to the workers' RELET_KEYS"),
+    Obstacle.NEWER_VERSION: ("a newer version of Relet has written them (format {})", "upgrade the workers"),
+    Obstacle.ERROR: ("{}", "fix this error; the workers keep trying, and nothing is lost"),
+}
+
+
+def stalled_outbox(snapshot: Snapshot) -> Problems:
+    """Report rows that have been in an outbox for over a minute."""
+    stall = min(snapshot.store.outbox_stalls() or _unreported(snapshot), key=lambda each: each.since_at, default=None)
+    if stall is None:
+        return
+    cause, advice = _EXPLANATIONS[stall.obstacle]
+    subject = f"{snapshot.count(stall.rows, 'row')} stuck in the outbox" if stall.rows else "the outbox is stuck"
+    is_recent = snapshot.is_recent(stall.since_at)
+    is_closed = stall.obstacle is Obstacle.QUEUE_CLOSED
+    yield Problem(
+        Kind.OUTBOX_STALLED,
+        "",
+        "warning" if is_recent or is_closed else "critical",
+        f"{subject}: {cause.format(stall.detail)}",
+        advice,
+        stall.since_at,
+        "/workers",
+        (Kind.QUEUE_CLOSED.key(stall.detail) if is_closed else Kind.NO_WORKER,),
+        quiet=is_recent,
+    )
+
+
+def _unreported(snapshot: Snapshot) -> list[OutboxStall]:
+    counts = (peek(database, 0, snapshot.now - MAX_WAIT_US, snapshot.cap) for database in snapshot.databases)
+    return [OutboxStall(rows, oldest_at) for rows, oldest_at in counts if rows]

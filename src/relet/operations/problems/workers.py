@@ -14,11 +14,10 @@ from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
-from relet.rules.monitoring.health import STALE_TURNS
-from relet.rules.monitoring.losses import CRITICAL_JOBS
+from relet.rules.monitoring.health import CRITICAL_JOBS, STALE_TURNS
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.uptime import CLEAN_EXITS
-from relet.rules.why.worker_advice import WorkerKind, worker_to_start
+from relet.rules.why.words import WorkerKind, worker_to_start
 from relet.runtime.clock import SECOND
 
 MAX_REMEDIES = 5

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from relet.formats.ids import SHOWN_DIGITS, ShortId
-from relet.formats.typed_time import parse_time
+from relet.formats.moment import parse_time
 from relet.rules.limits.customer import ARGS
 
 VALUE_FIELDS = ("state", "queue", "task", "customer", "tenant", "worker", "error", "cause", "id", "unique", "tag")

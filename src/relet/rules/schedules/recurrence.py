@@ -10,9 +10,8 @@ from typing import Literal, Self, cast
 import msgspec
 
 from relet.errors import UsageError
-from relet.formats.cron import parse
+from relet.formats.cron import LocalTimes, parse, zone_of
 from relet.formats.duration import MAX_US, Duration, format_us, to_us
-from relet.formats.localtime import LocalTimes, zone_of
 from relet.formats.moment import LAST_AT
 from relet.formats.textsafe import shown
 from relet.runtime.clock import DAY, HOUR, MINUTE, MS, SECOND
@@ -49,7 +48,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     An interval schedule is due at `anchor_at` and at every multiple of the interval from then on. Restarts and daylight
     saving changes therefore do not shift it. A cron expression is evaluated in the time zone `tz` (see
-    `relet.formats.localtime` for daylight saving changes).
+    `relet.formats.cron` for daylight saving changes).
     """
 
     every_us: int = 0

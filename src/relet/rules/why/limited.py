@@ -17,8 +17,7 @@ from relet.formats.textsafe import one_line
 from relet.job.stored_texts import AUTOMATIC
 from relet.rules.limits.breaker import BreakerFacts, BreakerRule, BreakerState
 from relet.rules.limits.customer import HOLD
-from relet.rules.limits.keyed_limits import FOREVER
-from relet.rules.limits.limits import BLOCK, ROUTINES, QueueLimit, QueueRule
+from relet.rules.limits.limits import BLOCK, FOREVER, ROUTINES, QueueLimit, QueueRule
 from relet.rules.why.words import format_time, in_parentheses
 
 

@@ -29,8 +29,7 @@ from relet.rules.why.limited import (
     explain_keyed_limit,
     explain_queue_limit,
 )
-from relet.rules.why.words import ago, format_time, in_parentheses, listed
-from relet.rules.why.worker_advice import WorkerKind, worker_to_start
+from relet.rules.why.words import WorkerKind, ago, format_time, in_parentheses, listed, worker_to_start
 
 
 class ScheduleDependency(msgspec.Struct, frozen=True):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import Enum, auto
+from shlex import quote
 
 from relet.formats.duration import format_us
 from relet.formats.moment import from_at
@@ -34,3 +36,25 @@ def listed(words: Sequence[str], most: int = MAX_LISTED) -> str:
     """Join the first `most` items with commas, followed by "and N more" if there are others."""
     rest = len(words) - most
     return ", ".join(words[:most]) + (f" and {rest:,} more" if rest > 0 else "")
+
+
+# Name the worker to start. All advice does so here, because `relet worker` is not the right command for every task.
+
+
+class WorkerKind(Enum):
+    """The kind of worker that runs a task."""
+
+    RELET = auto()
+    REMOTE = auto()
+    """A worker that connects over HTTP."""
+    CELERY = auto()
+    """The worker with which the team runs its Celery tasks. Usually that is Celery's own."""
+
+
+def worker_to_start(kind: WorkerKind, queue: str = "", task: str = "") -> str:
+    """Return the command that starts a worker, or else its description. Either may follow "start one:"."""
+    if kind is WorkerKind.RELET:
+        return f"relet worker -q {quote(queue)}" if queue else "relet worker"
+    if kind is WorkerKind.REMOTE:
+        return f"a remote worker for {one_line(task)}"
+    return f"your Celery worker for queue {one_line(queue)}" if queue else "your Celery worker"

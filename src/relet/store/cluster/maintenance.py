@@ -13,13 +13,13 @@ from relet.store.cluster.channel import tls_context
 from relet.store.cluster.config import Cluster
 from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.cluster.etcd import Etcd
+from relet.store.cluster.etcd_log import read_reports
 from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.open import local_connection
 from relet.store.cluster.peers import fetch_statuses
 from relet.store.cluster.replica import INBOX_GUARD, Replica, connect
-from relet.store.cluster.reports import read_reports
-from relet.store.db.migrate import Report, SchemaStep, check, pending
 from relet.store.db.statements import for_sqlite
+from relet.store.db.tables import Report, SchemaStep, check, pending
 from relet.store.sqlite.migrate import split_statements, version
 
 

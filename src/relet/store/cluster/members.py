@@ -22,12 +22,12 @@ from relet.store.cluster.certificates import client_tls_context, issue_certifica
 from relet.store.cluster.channel import tls_context
 from relet.store.cluster.config import NODES, Cluster, Config, NodeAddress
 from relet.store.cluster.etcd import Etcd, delete, has_version, put
+from relet.store.cluster.etcd_log import report_key
 from relet.store.cluster.etcd_process import EtcdProcess, find_etcd, member_name
 from relet.store.cluster.folder import NodeFolder, move_durably, write_private
 from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.peers import fetch_statuses
 from relet.store.cluster.replica import Replica, connect
-from relet.store.cluster.reports import report_key
 from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.migrate import migrate
 

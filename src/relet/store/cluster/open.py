@@ -16,7 +16,7 @@ from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.replica import connect
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.writer import Writer
-from relet.store.db.migrate import check
+from relet.store.db.tables import check
 from relet.store.sqlite.driver import Driver
 from relet.store.sqlite.file_identity import WatchedFile
 from relet.store.sqlite.migrate import intact_version

@@ -18,9 +18,8 @@ from typing import Any, NamedTuple
 import apsw
 
 from relet.errors import UsageError
-from relet.store.cluster.counters import Counters, counter_statements, read_counters
 from relet.store.cluster.log import Replayed
-from relet.store.cluster.replica import Replica
+from relet.store.cluster.replica import Counters, Replica, counter_statements, read_counters
 from relet.store.db.db_connection import ENDED_EARLY
 
 REPLAYABLE = "/* replayable */"

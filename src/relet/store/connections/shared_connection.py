@@ -11,8 +11,7 @@ from uuid import UUID
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
 from relet.job.job import NewJob
 from relet.logs import get_logger
-from relet.store.connections.commit_queue import CommitQueue
-from relet.store.connections.group_commit import EnqueueRequest, enqueue_with_retries
+from relet.store.connections.commit_queue import CommitQueue, EnqueueRequest, enqueue_with_retries
 from relet.store.connections.lender import ConnectionLender
 from relet.store.db.call_timer import CallKind, CallTimer, start_timer
 from relet.store.port.store import Store

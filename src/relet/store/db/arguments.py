@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from relet.formats.envelope import needs_for
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import SqlScript, SqlStep
 
 
 def set_arguments(arguments: Mapping[bytes, str]) -> SqlScript[None]:

@@ -5,9 +5,9 @@ Code that uses them works with every database engine.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable, UsageError
 
@@ -175,3 +175,43 @@ class EnqueueGaveWay(BaseException):
     an open transaction, and waits for the shared connection. This exception is raised in thread A, which has written
     nothing yet. It never reaches user code.
     """
+
+
+# Write database logic as generators, called SQL scripts, so that it works on any connection.
+#
+# A script yields the name and parameters of each SQL statement, and receives the result rows through `send`. It does no
+# I/O itself. The same code can therefore run on the store's connection or on the application's own.
+
+
+class SqlStep(NamedTuple):
+    """A named SQL statement that a generator yields for its caller to run.
+
+    The statement runs once for each set of parameters in `rows`, or not at all if `rows` is empty. With `fetch`, the
+    caller sends all result rows back to the generator.
+    """
+
+    name: str
+    rows: Sequence[Mapping[str, Any]]
+    fetch: bool = False
+
+
+T = TypeVar("T")
+SqlScript = Generator[SqlStep, list[Row], T]
+
+
+def run_script(tx: Tx, script: SqlScript[T]) -> T:
+    """Execute each SQL statement that the generator yields in this transaction, and return the generator's result."""
+    try:
+        step = next(script)
+        while True:
+            step = script.send(_execute_statement(tx, step) if step.rows else [])
+    except StopIteration as done:
+        result: T = done.value
+        return result
+
+
+def _execute_statement(tx: Tx, step: SqlStep) -> list[Row]:
+    if step.fetch:
+        return tx.each(step.name, step.rows)
+    tx.many(step.name, step.rows)
+    return []

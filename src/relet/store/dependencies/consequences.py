@@ -17,6 +17,7 @@ batches, children, dependencies (table `edge`), schedules, order keys, limit rul
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -29,12 +30,9 @@ from relet.job.state import State
 from relet.job.stored_texts import DEPENDENCY_IS_DEAD, DEPENDENCY_SKIPPED
 from relet.rules.monitoring.run_stats import RunResult
 from relet.rules.schedules.firing import RECHECK_DELAY_US
-from relet.store.db.db_connection import Row
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
-from relet.store.dependencies.next_runs import keep_behind_duplicates
-from relet.store.dependencies.notify_events import record_notify_events
-from relet.store.dependencies.schedule_runs import keep_behind_other_runs
+from relet.store.dependencies.next_runs import keep_behind_duplicates, keep_behind_other_runs
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
@@ -529,3 +527,32 @@ class ChildFanOut:
         sizes = Counter(parent for _, parent in edges)
         order = sorted(edges, key=lambda edge: (edge[1] not in failing, sizes[edge[1]], edge[1], edge[0]))
         return order[: max(self._remaining, sum(sizes[parent] for parent in failing))]
+
+
+# Record the webhook event for an ended job that has a `notify` URL.
+#
+# The event holds a copy of the URL. The job may therefore be deleted in any way before a worker has turned the event
+# into a message.
+
+
+_URL_FIELD = "notify_secret"
+"""The field of the event's details that holds the URL.
+
+Older workers copy all details into the body of the message. They redact this field, because its name ends in "secret".
+"""
+
+
+def record_notify_events(ended: Mapping[bytes, State]) -> SqlScript[None]:
+    """Add an event to the table `outbox` for each of these jobs. `ended` gives each job's new state by its id."""
+    rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in ended], fetch=True)
+    details = {job_id: json.dumps({_URL_FIELD: options_of(options).notify}) for job_id, options in rows}
+    events = [
+        {"job_id": job_id, "event": f"job.{state}", "details": details.get(job_id)}
+        for job_id, state in sorted(ended.items())
+    ]
+    yield SqlStep("outbox_notify", events)
+
+
+def recorded_notify_url(details: str | None) -> str:
+    """Return the URL in an event's details. Return "" if an older version of Relet recorded the event without it."""
+    return json.loads(details or "{}").get(_URL_FIELD) or ""

@@ -17,7 +17,7 @@ import msgspec
 
 from relet.errors import Contended
 from relet.job.job import NewJob, options_of
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.limits.keyed_limits import make_ready
 
 MAX_JOBS_PER_JOIN = 1_000

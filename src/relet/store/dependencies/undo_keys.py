@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from relet.job.job import Flag, encode_options, options_of
 from relet.job.steps import UNDO_SUFFIX
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]

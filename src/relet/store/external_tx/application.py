@@ -16,11 +16,11 @@ from typing import Any, NamedTuple, TypeVar
 from relet.errors import DefinitionError, StoreUnavailable, UsageError
 from relet.job.error_matching import database_code, is_conflict
 from relet.runtime.clock import pause
-from relet.store.external_tx.identity import IDENTITY_SQL
+from relet.store.external_tx.connection import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.session_settings import SessionSettings, switched
 from relet.store.open import is_cluster
-from relet.store.port.outbox import OutboxEntry
+from relet.store.port.inbox import OutboxEntry
 
 T = TypeVar("T")
 
@@ -271,7 +271,7 @@ def listed(name: str, values: Sequence[object]) -> tuple[str, dict[str, object]]
 def storable_json(text: str, keys: str) -> str:
     """Encrypt a JSON text if the setting `keys` is given. The result is ASCII, which suits every character set."""
     if keys:
-        from relet.store.db.keyring import keyring_of
+        from relet.store.db.cipher import keyring_of
 
         text = keyring_of(keys).encrypt(text)
     return re.sub(r"[^\x00-\x7f]+", lambda match: json.dumps(match[0])[1:-1], text)
@@ -281,7 +281,7 @@ def decrypted(stored: str, keys: str) -> str:
     """Undo the encryption of `storable_json`. A text whose key is missing is returned as it is."""
     if not keys:
         return stored
-    from relet.store.db.keyring import keyring_of
+    from relet.store.db.cipher import keyring_of
 
     return keyring_of(keys).decrypt(stored)
 

@@ -9,8 +9,7 @@ from typing import Any
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.db.statements import parameters, rename
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
-from relet.store.external_tx.identity import IDENTITY_SQL, Endpoint, driver_endpoint
+from relet.store.external_tx.connection import IDENTITY_SQL, NO_TRANSACTION_ADVICE, Endpoint, Engine, driver_endpoint
 
 
 @cache

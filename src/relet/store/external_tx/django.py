@@ -19,8 +19,7 @@ from relet.introspection.django import is_test_case_block
 from relet.logs import get_logger
 from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.proxies import without_proxies
-from relet.store.external_tx.connection import OUTBOX_ADVICE
-from relet.store.external_tx.identity import IDENTITY_SQL, endpoint_of, read_identity
+from relet.store.external_tx.connection import IDENTITY_SQL, OUTBOX_ADVICE, endpoint_of, read_identity
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
 
 T = TypeVar("T")

@@ -9,8 +9,7 @@ from typing import Any, TypeVar, cast
 
 from relet.job.job import NewJob
 from relet.runtime.clock import SystemClock
-from relet.store.db.db_connection import DbConnection, Params, Row
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import DbConnection, Params, Row, SqlScript, SqlStep
 from relet.store.external_tx.transactions import Transactions, await_despite_cancellation
 from relet.store.port.store import Store
 from relet.store.relational.access import AccessMethods

@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from relet.store.external_tx.connection import Engine
-from relet.store.external_tx.identity import DatabaseIdentity
+from relet.store.external_tx.connection import DatabaseIdentity, Engine
 
 _LOCAL_HOSTS = frozenset({"", "localhost", "127.0.0.1", "::1"})
 _LIBPQ = ("dbname", "host", "port", "user", "pass", "service", "ssl", "gss", "krb", "require", "channel_binding")

@@ -23,7 +23,7 @@ from relet.store.external_tx.connection import ExternalConnection
 from relet.store.external_tx.session_settings import switched
 from relet.store.external_tx.transactions import MakeScript, Transactions, kind_of
 from relet.store.port.flows import NewEvent
-from relet.store.port.outbox import OutboxEntry
+from relet.store.port.inbox import OutboxEntry
 from relet.store.port.values import Enqueued
 
 T = TypeVar("T")

@@ -14,8 +14,7 @@ from psycopg.rows import tuple_row
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.db.statements import rename
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, AfterCommit, Engine
-from relet.store.external_tx.identity import Endpoint, driver_endpoint
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, AfterCommit, Endpoint, Engine, driver_endpoint
 
 C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 

@@ -18,8 +18,15 @@ from relet.errors import UsageError
 from relet.introspection.asyncpg import has_connection_address
 from relet.introspection.sqlalchemy import binds_of, engine_isolation_level
 from relet.store.db.db_connection import Params
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, OUTBOX_ADVICE, RELEASE, AfterCommit, Engine
-from relet.store.external_tx.identity import Endpoint, driver_endpoint
+from relet.store.external_tx.connection import (
+    NO_TRANSACTION_ADVICE,
+    OUTBOX_ADVICE,
+    RELEASE,
+    AfterCommit,
+    Endpoint,
+    Engine,
+    driver_endpoint,
+)
 from relet.store.external_tx.sqlalchemy_writes import own_statement
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}

@@ -10,8 +10,7 @@ import apsw
 
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
-from relet.store.external_tx.identity import Endpoint
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Endpoint, Engine
 
 
 class SqliteConnection:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from relet.job.job import options_of
 from relet.rules.costs.budget import is_by_budget
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import SqlScript, SqlStep
 
 
 def admits_flow(queue: str, closed_by: str, flow_id: bytes) -> SqlScript[bool]:

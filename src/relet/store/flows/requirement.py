@@ -6,8 +6,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from relet.job.flow_versions import without_version
-from relet.job.requirements import CURRENT_FLOWS
+from relet.job.requirements import CURRENT_FLOWS, without_version
 from relet.store.db.db_connection import Tx
 
 

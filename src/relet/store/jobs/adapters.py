@@ -12,7 +12,7 @@ from typing import TypeVar
 from relet.job.job import Claim, ClaimKey, NewJob
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.script import SqlScript, SqlStep, run_script
+from relet.store.db.db_connection import SqlScript, SqlStep, run_script
 from relet.store.jobs.control import find_and_cancel
 from relet.store.port.adapters import counter_key, related_key
 

@@ -1,22 +1,32 @@
-"""Store bulk actions, such as retrying many jobs at once, and the jobs that they have selected.
-
-The logic that carries out an action is in `relet.operations.bulk_steps`.
-"""
+"""Store bulk actions, such as retrying many jobs at once, and reverse an operator's retries and deletions."""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain, repeat
+from typing import Any
+
+import msgspec
 
 from relet.formats.textsafe import storable
+from relet.job.job import Flag, options_of
+from relet.job.state import State
+from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Tx
+from relet.store.db.db_connection import Tx, run_script
+from relet.store.db.statements import BATCH_COLUMNS, COLUMNS
+from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.listing import job_row
-from relet.store.jobs.reorder import job_params
-from relet.store.port.admin import OPEN_BULK_STATES, BulkItem, BulkRow, JobTies
+from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES, job_params
+from relet.store.port.admin import OPEN_BULK_STATES, BulkItem, BulkRow, DeadLetterFacts, JobTies
 from relet.store.port.isolation import Selection
 from relet.store.port.page import FIRST_ID, LAST_ID, page_size
 from relet.store.port.rows import JobRow
+
+# Store bulk actions, such as retrying many jobs at once, and the jobs that they have selected.
+#
+# The logic that carries out an action is in `relet.operations.bulk_steps`.
 
 
 class BulkMethods(StoreMethods):
@@ -145,3 +155,149 @@ class BulkReading(StoreMethods):
         """Count the jobs of a bulk action by outcome."""
         with self._db.read() as tx:
             return {outcome: int(count) for outcome, count in tx.all("bulk_counts", id=action_id)}
+
+
+# Reverse an operator's retry or deletion of a finished job.
+#
+# The job returns to its finished state. Webhooks and schedules were told when it first finished, and are not told
+# again.
+
+
+MAX_PARENTS = 100
+"""The most parents, such as jobs that it depends on, to save with a dead job so that its deletion can be undone."""
+MAX_PARENT_BYTES = 250_000
+"""The most bytes that those parents may add to the backup of one dead job."""
+
+_NOTIFICATION_FLAGS = int(Flag.NOTIFY | Flag.FIRED | Flag.REPORTS_END)
+_PARENTS = "parents"
+
+_Tables = dict[str, list[Any]]
+"""The backup of a job or batch: its rows by table name. The extra key "parents" lists the backups of its parents."""
+
+
+class UndoMethods(StoreMethods):
+    """Store methods that undo retries, and back up and restore deleted jobs."""
+
+    def undo_retries(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
+        """Move retried jobs back to the dead letters as they were, and return their ids.
+
+        Skips jobs that have started since.
+        """
+        remaining = dict(letters)
+        moves = list[Moved]()
+        fired = list[bytes]()
+        with self._db.write() as tx, _without_webhook_events(tx, list(remaining)):
+            # Search the tables of all job states twice, because one search could miss a job that changes its state.
+            # For example, a job could move from `scheduled` to `waiting` just after `waiting` has been searched.
+            for state in PENDING_STATES * 2:
+                locked = tx.each(f"lock_{state}", job_params(sorted(remaining)))
+                rows = [{"job_id": job_id, **remaining.pop(job_id)._asdict()} for job_id, _ in locked]
+                buried = {job_id for (job_id,) in tx.each("bury_again", rows)}
+                fired += [job_id for job_id, flags in locked if job_id in buried and flags & Flag.FIRED]
+                dead_again = [
+                    Moved(job_id, flags & ~_NOTIFICATION_FLAGS, State.DEAD)
+                    for job_id, flags in locked
+                    if job_id in buried
+                ]
+                for name in CANCEL_STATEMENTS[state] if dead_again else ():
+                    tx.many(name, [{"job_id": moved.job_id} for moved in dead_again])
+                moves += dead_again
+            if moves:
+                tx.each("firing_end", [{"job_id": job_id, "outcome": State.DEAD.value} for job_id in fired])
+                run_script(tx, consequences(moves))
+        return [moved.job_id for moved in moves]
+
+    def back_up(self, job_ids: Sequence[bytes]) -> dict[bytes, str]:
+        """Serialize each finished job to text, from which `restore` can re-create it. A flow's steps are not included."""
+        with self._db.read() as tx:
+            backups = _read_tables(tx, COLUMNS, job_ids)
+            _add_parents(
+                tx, {job_id: tables for job_id, tables in backups.items() if tables["dead"] and tables["edge"]}
+            )
+        return {job_id: msgspec.json.encode(tables).decode() for job_id, tables in backups.items()}
+
+    def restore(self, backups: Mapping[bytes, str]) -> list[bytes]:
+        """Re-create deleted jobs from the backups that `back_up()` returned, and return the ids of the restored jobs.
+
+        A job is skipped if its id already exists.
+        """
+        own: dict[bytes, _Tables] = {job_id: msgspec.json.decode(backup) for job_id, backup in backups.items()}
+        jobs = _parents_in(own.values(), "job") | own
+        batches = _parents_in(own.values(), "batch")
+        with self._db.write() as tx, _without_webhook_events(tx, sorted(jobs)):
+            restored = _restore_jobs(tx, jobs)
+            if batches:
+                rows = [_restore_params("batch", *batches[batch_id]["batch"]) for batch_id in sorted(batches)]
+                _insert_rows(tx, "member", [batches[batch_id] for (batch_id,) in tx.each("restore_batch", rows)])
+            return [job_id for job_id in restored if job_id in own]
+
+
+def _read_tables(tx: Tx, tables: Collection[str], ids: Iterable[bytes]) -> dict[bytes, _Tables]:
+    """Return the rows that each of these jobs or batches has in the given tables."""
+    found: dict[bytes, _Tables] = {owner: {table: [] for table in tables} for owner in ids}
+    for table in tables if found else ():
+        for row in tx.each(f"backup_{table}", job_params(found)):
+            found[row[0]][table].append(row)
+    return found
+
+
+def _add_parents(tx: Tx, backups: Mapping[bytes, _Tables]) -> None:
+    """Add each dead job's parents, the jobs and batches that it depends on, to the backup made before its deletion.
+
+    If the job is restored and retried, it may read its parents' results. By then the parents may have been deleted too,
+    because no job needed them any longer.
+    """
+    rows = [{"job_id": job_id, "limit": MAX_PARENTS} for job_id in backups]
+    needs = tx.each("needed_parents", rows) if rows else []
+    parents = _read_tables(tx, COLUMNS, [parent for _, parent, is_batch in needs if not is_batch])
+    parents |= _read_tables(tx, BATCH_COLUMNS, [parent for _, parent, is_batch in needs if is_batch])
+    sizes = {parent: len(msgspec.json.encode(tables)) for parent, tables in parents.items()}
+    space = dict.fromkeys(backups, MAX_PARENT_BYTES)
+    for job_id, parent, _ in needs:
+        if sizes[parent] <= space[job_id]:
+            space[job_id] -= sizes[parent]
+            backups[job_id].setdefault(_PARENTS, []).append(parents[parent])
+
+
+def _parents_in(backups: Iterable[_Tables], table: str) -> dict[bytes, _Tables]:
+    """Return the parents that these backups contain, by id. `table` selects the kind: "job" or "batch"."""
+    parents = [parent for backup in backups for parent in backup.get(_PARENTS, ()) if table in parent]
+    return {_restore_params(table, *parent[table])["id"]: parent for parent in parents}
+
+
+def _restore_jobs(tx: Tx, backups: Mapping[bytes, _Tables]) -> list[bytes]:
+    """Insert the rows of each job that does not exist, and return the ids of those jobs."""
+    jobs = {job_id: _restore_params("job", *backups[job_id]["job"]) for job_id in sorted(backups)}
+    if tx.cipher is not None:
+        for job in jobs.values():
+            job["args"] = tx.cipher.encrypt_arguments(job["args"], options_of(job["options"]))
+    restored = [job_id for (job_id,) in tx.each("restore_job", list(jobs.values()))]
+    for table in COLUMNS:
+        if table != "job":
+            _insert_rows(tx, table, [backups[job_id] for job_id in restored])
+    # The restored arguments may use a different encryption key, so record which key a worker now needs.
+    run_script(tx, set_arguments({job_id: jobs[job_id]["args"] for job_id in restored}))
+    return restored
+
+
+def _insert_rows(tx: Tx, table: str, backups: Iterable[_Tables]) -> None:
+    rows = [_restore_params(table, cells) for backup in backups for cells in backup.get(table, ())]
+    if rows:
+        tx.many(f"restore_{table}", rows)
+
+
+def _restore_params(table: str, cells: list[Any]) -> dict[str, Any]:
+    columns = COLUMNS.get(table) or BATCH_COLUMNS[table]
+    named = zip(columns.split(), chain(cells, repeat(None)), strict=False)
+    return {name: msgspec.convert(cell, bytes) if cell and name.endswith("id") else cell for name, cell in named}
+
+
+@contextmanager
+def _without_webhook_events(tx: Tx, job_ids: Sequence[bytes]) -> Generator[None]:
+    """Send no webhooks for the changes that the `with` block makes to these jobs.
+
+    Database triggers record the webhook events regardless, so they are deleted again at the end of the block.
+    """
+    ((last,),) = tx.all("outbox_last_id")
+    yield
+    tx.many("outbox_drop_after", [{"job_id": job_id, "n": last} for job_id in job_ids])

@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from relet.job.job import ClaimKey, Flag
-from relet.rules.limits.keyed_limits import GateKey
-from relet.rules.limits.limits import remaining_capacity, rule_name
+from relet.rules.limits.limits import GateKey, remaining_capacity, rule_name
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, Tx, now_in
-from relet.store.limits.queue_limits import rule_of, tallies_of
-from relet.store.limits.refunds import read_counted_claims, refund_queue_rates, used_queue_rate
+from relet.store.limits.queue_limits import (
+    read_counted_claims,
+    refund_queue_rates,
+    rule_of,
+    tallies_of,
+    used_queue_rate,
+)
 from relet.store.port.values import Lane, ReadyItem
 
 _END_OF_LANE = 2**63 - 1

@@ -11,8 +11,7 @@ from relet.formats.textsafe import storable
 from relet.job.state import State
 from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import retry_transient
-from relet.store.db.db_connection import Tx
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import Tx, run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.jobs.dead import DeadLetterMethods
 from relet.store.jobs.deletion import erase, refuse_if_needed, unneeded

@@ -6,14 +6,19 @@ jobs and batches uses that fragment directly. All other deletions must call `ref
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
+from typing import Any, cast
 
 from relet.errors import Refused
+from relet.formats.envelope import PREFIX
 from relet.formats.ids import id_text
-from relet.store.db.db_connection import Tx
+from relet.job.job import options_of
+from relet.job.state import State
+from relet.store.db.db_connection import SqlScript, SqlStep, Tx
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete
-from relet.store.jobs.erasure import erase_traces
+from relet.store.port.adapters import celery_chord_key, celery_run_key, counter_key, related_key
 
 _ERASE_STATEMENTS = (
     "erase_finished",
@@ -71,7 +76,7 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
 def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
     """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them.
 
-    `for_good` also erases what other tables hold about them. See `erasure.py`.
+    `for_good` also erases what other tables hold about them. See `deletion.py`.
     """
     if for_good and job_ids:
         erase_traces(tx, job_ids)
@@ -79,3 +84,118 @@ def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
     tx.many("undo_abandoned", [{"job_id": job_id} for (job_id,) in tx.each("undo_job_exists", rows)])
     for name in _ERASE_STATEMENTS:
         tx.many(name, rows)
+
+
+# Erase what other tables hold about a job that a user deletes for good.
+#
+# That is its result in Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions
+# leave both, because a result has its own lifetime, and a bulk action can be undone.
+
+
+ERASED = "[erased]"
+_ARGUMENT_FIELDS = ("patch", "words", "args")
+"""The fields of an audited request that hold new values for arguments."""
+_NO_LIMIT = 2**31 - 1
+
+
+def link_correction(job_id: bytes, audit_id: bytes, keep_us: int) -> SqlScript[None]:
+    """Record that an audit entry holds corrected arguments of this job. One entry can correct many jobs."""
+    row = {"key": _corrections_key(job_id), "field": audit_id.hex(), "value": "", "keep_us": keep_us}
+    yield SqlStep("adapter_value_put", [row])
+
+
+def erase_traces(tx: Tx, job_ids: Sequence[bytes]) -> None:
+    """Erase the results and corrected arguments of these jobs. Call it just before their own rows are deleted."""
+    _erase_celery_results(tx, job_ids)
+    _erase_corrections(tx, job_ids)
+
+
+def _erase_celery_results(tx: Tx, job_ids: Sequence[bytes]) -> None:
+    deleted = set(job_ids)
+    jobs = {job_id: options_of(text) for job_id, text in tx.each("job_options", _by_id(job_ids))}
+    groups = {group for options in jobs.values() for group in options.related_ids}
+    found = _existing_keys(tx, [celery_chord_key(group, "ended") for group in groups])
+    chords = {group for group in groups if celery_chord_key(group, "ended") in found}
+    unfinished = {group for group in chords if _can_finish(tx, group, deleted)}
+    ended_members = [celery_chord_key(group, "ended") for group in chords - unfinished]
+    keys = [*ended_members, *map(counter_key, ended_members)]
+    taken_over = _ids_with_successor(tx, {each.external_id for each in jobs.values() if each.external_id}, deleted)
+    for job_id, options in jobs.items():
+        keys.append(celery_run_key(job_id))
+        if unfinished.isdisjoint(options.related_ids) and options.external_id not in taken_over:
+            keys.append(f"celery-task-meta-{options.external_id or id_text(job_id)}")  # Celery's own key.
+    _delete_values(tx, keys)
+
+
+def _can_finish(tx: Tx, group: str, deleted: set[bytes]) -> bool:
+    """Return whether a chord may still need its members' results. A failed chord does until no member can be retried."""
+    if not _existing_keys(tx, [celery_chord_key(group, "failed")]):
+        return True
+    members = {bytes.fromhex(field) for (field,) in tx.all("adapter_fields", key=related_key(group), limit=_NO_LIMIT)}
+    states = tx.each("job_state", _by_id([*members - deleted]))
+    return any(state not in (State.SUCCEEDED, State.CANCELLED) for state, _ in states)
+
+
+def _ids_with_successor(tx: Tx, external_ids: set[str], deleted: set[bytes]) -> set[str | None]:
+    """Return the Celery ids whose newest job stays. The result then belongs to that job."""
+    if not external_ids:
+        return set()
+    newest = tx.each("jobs_by_external_id", [{"external": each, "limit": 1} for each in external_ids])
+    staying = [job_id for (job_id,) in newest if job_id not in deleted]
+    return {options_of(text).external_id for _, text in tx.each("job_options", _by_id(staying))}
+
+
+def _erase_corrections(tx: Tx, job_ids: Sequence[bytes]) -> None:
+    keys = [_corrections_key(job_id) for job_id in job_ids]
+    links = tx.each("adapter_fields", [{"key": key, "limit": _NO_LIMIT} for key in keys])
+    # The entries of earlier releases have no link.
+    about = tx.each("audit_corrections_of", [{"subject": id_text(job_id)} for job_id in job_ids])
+    audit_ids = sorted({bytes.fromhex(field) for (field,) in links} | {audit_id for (audit_id,) in about})
+    if not audit_ids:
+        return
+    entries = tx.each("audit_request", [{"id": audit_id} for audit_id in audit_ids])
+    erased = [
+        {"id": audit_id, "asked": _without_arguments(asked), "outcome": _without_error(outcome)}
+        for audit_id, asked, outcome in entries
+        if _without_arguments(asked) != asked
+    ]
+    tx.many("audit_erase", erased)
+    _delete_values(tx, keys)
+
+
+def _without_arguments(asked: str) -> str:
+    """Replace the values of arguments in an audited request. A request that is cut off or encrypted is dropped whole."""
+    try:
+        request: dict[str, Any] = json.loads(asked)
+    except ValueError:
+        return "{}"
+    if asked.startswith(PREFIX):
+        return "{}"
+    names = {field: cast("dict[str, Any]", request[field]) for field in _ARGUMENT_FIELDS if request.get(field)}
+    if not names:
+        return asked
+    erased = {field: dict.fromkeys(values, ERASED) for field, values in names.items()}
+    return json.dumps(request | erased, ensure_ascii=False, separators=(",", ":"))
+
+
+def _without_error(outcome: str | None) -> str | None:
+    """Drop the error of a request that was refused or has failed, because it may quote an argument."""
+    if outcome is None or outcome == "done":
+        return outcome
+    return f"{'refused' if outcome.startswith('refused') else 'failed'}: {ERASED}"
+
+
+def _delete_values(tx: Tx, keys: Sequence[str]) -> None:
+    tx.many("adapter_value_erase", [{"key": key} for key in sorted(keys)])
+
+
+def _existing_keys(tx: Tx, keys: Sequence[str]) -> set[str]:
+    return {key for (key,) in tx.each("adapter_key_exists", [{"key": key} for key in keys])} if keys else set()
+
+
+def _by_id(job_ids: Sequence[bytes]) -> list[dict[str, bytes]]:
+    return [{"job_id": job_id} for job_id in job_ids]
+
+
+def _corrections_key(job_id: bytes) -> str:
+    return f"corrections-{job_id.hex()}"

@@ -21,8 +21,7 @@ from relet.rules.limits.customer import PARKED_US, CustomerHold, apply_holds, ho
 from relet.rules.limits.limits import parse_rates
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Tx, now_in
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import Tx, now_in, run_script
 from relet.store.dependencies.consequences import consequences
 from relet.store.jobs.reorder import job_params, lock_pending_jobs, postpone
 from relet.store.port.admin import CustomerJob, CustomerUsage

@@ -18,7 +18,7 @@ from typing import Any
 from relet.job.job import Claim, Counters, options_of
 from relet.job.lateness import LATE_BATCH, StartLimits
 from relet.job.settlement import Policy, Settle, settle
-from relet.rules.limits.keyed_limits import KEPT_PLACE_HEAD_START_US, waiting_position
+from relet.rules.limits.limits import KEPT_PLACE_HEAD_START_US, waiting_position
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.runtime.clock import jitter
 from relet.store.db.contention import StoreMethods

@@ -9,11 +9,9 @@ from typing import Any
 from relet.job.state import State
 from relet.runtime.clock import MINUTE
 from relet.store.db.contention import StoreMethods
-from relet.store.db.db_connection import Row, Tx
-from relet.store.db.script import run_script
-from relet.store.jobs.idempotency_keys import read_aliases
+from relet.store.db.db_connection import Row, Tx, run_script
+from relet.store.jobs.enqueue import read_aliases
 from relet.store.port.adapters import Relative, counter_key, related_key
-from relet.store.port.order import LineRow
 from relet.store.port.page import (
     ANY_TEXT,
     ANY_TIME,
@@ -24,7 +22,7 @@ from relet.store.port.page import (
     mention_pattern,
     page_size,
 )
-from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
+from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow, LineRow
 from relet.store.port.values import JobUsage, LogLine
 
 MAX_ATTEMPT_ROWS = 1_000

@@ -14,14 +14,13 @@ from relet.rules.retention import Retention, WorkerRetention, in_force, longest
 from relet.rules.webhooks.webhook import QUEUE
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
-from relet.store.db.db_connection import Row, Tx
+from relet.store.db.db_connection import Row, Tx, run_script
 from relet.store.db.retention import retention_params
-from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.deletion import abandon_batches, erase
 from relet.store.limits.breakers import wake_postponed, wake_selected_postponed
 from relet.store.metrics.costs import cost_pruning_work
-from relet.store.metrics.retired_queues import forget_retired_queues
+from relet.store.metrics.health import forget_retired_queues
 from relet.store.metrics.run_stats import metrics_pruning_work
 from relet.store.port.isolation import Selection
 from relet.store.port.page import FIRST_ID, LAST_ID

@@ -12,9 +12,8 @@ from relet.errors import Contended
 from relet.job.job import Flag, TimeLimits
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Params, Tx, now_in
+from relet.store.db.db_connection import Params, SqlScript, SqlStep, Tx, now_in, run_script
 from relet.store.db.options import with_time_limits, without_time_limits
-from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies.consequences import Moved, consequences, release_jobs
 from relet.store.limits.keyed_limits import pass_gates
 from relet.store.limits.shares import free_shared, newly_shared

@@ -12,9 +12,8 @@ import msgspec
 
 from relet.job.job import NewJob, options_of
 from relet.job.unique_conflict import is_plain_duplicate
-from relet.rules.limits.keyed_limits import in_lock_order, waiting_position
-from relet.rules.limits.limits import default_rule
-from relet.store.db.script import SqlScript, SqlStep
+from relet.rules.limits.limits import default_rule, in_lock_order, waiting_position
+from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.jobs.insert_params import job_params
 from relet.store.jobs.unique import NeedsResolving
 from relet.store.port.values import Enqueued

@@ -14,16 +14,15 @@ from relet.job.job import options_of
 from relet.job.state import State
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.monitoring.run_conditions import ClaimLease, Closed, Pause
-from relet.rules.why.jobs import JobSituation
+from relet.rules.why.jobs import Dependency, JobSituation, OrderPosition
 from relet.rules.why.limited import LimitWait, Share, TrippedBreaker
-from relet.rules.why.ordered import Dependency, OrderPosition
 from relet.rules.why.words import MAX_LISTED
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.dependencies.reading import edges_of, parents_of
 from relet.store.jobs.listing import ORDER_KEY_COUNT_CAP, line_row, read_job
 from relet.store.limits.breakers import read_breaker
 from relet.store.limits.budgets import budgets_pausing
-from relet.store.limits.keyed_limit_rules import gate_rows
+from relet.store.limits.keyed_limits import gate_rows
 from relet.store.limits.queues import settings_of
 from relet.store.metrics.workers import live_workers
 from relet.store.port.rows import JobRow, QueueRow

@@ -32,11 +32,11 @@ from relet.rules.limits.limits import BY_MAX_BACKLOG
 from relet.runtime.clock import DAY
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
-from relet.store.limits.keyed_limit_rules import KeyedLimitMethods, gate_rows
+from relet.store.limits.keyed_limits import KeyedLimitMethods, gate_rows
 from relet.store.limits.queue_limits import CODE, PERSON
 from relet.store.limits.timed_pauses import key_target, queue_target, read_timed_pause
-from relet.store.port.costs import BudgetAlert, BudgetRow, BudgetUsageRow
 from relet.store.port.isolation import Selection
+from relet.store.port.metrics import BudgetAlert, BudgetRow, BudgetUsageRow
 from relet.store.port.page import ANY_TEXT, page_size
 from relet.store.port.rows import GateRow, QueueRow
 from relet.store.port.values import LimitPause

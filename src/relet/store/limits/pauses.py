@@ -11,7 +11,7 @@ the same moment locks that row too, so either its usage is seen here or its paus
 from __future__ import annotations
 
 from relet.formats.textsafe import storable
-from relet.rules.limits.keyed_limits import FOREVER
+from relet.rules.limits.limits import FOREVER
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.budgets import (

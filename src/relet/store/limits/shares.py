@@ -27,8 +27,7 @@ from msgspec.structs import replace
 from relet.formats.textsafe import storable
 from relet.job.job import Flag, NewJob, options_of
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Tx
-from relet.store.db.script import SqlScript, SqlStep
+from relet.store.db.db_connection import SqlScript, SqlStep, Tx
 from relet.store.limits.queue_limits import CODE, PERSON
 
 _KEEPS_PLACE = int(Flag.KEEPS_PLACE)

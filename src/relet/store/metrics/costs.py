@@ -15,7 +15,7 @@ from relet.runtime.clock import DAY, HOUR
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx
 from relet.store.limits.budgets import charge, prune_budget_usage
-from relet.store.port.costs import CostFilter, CostRow
+from relet.store.port.metrics import CostFilter, CostRow
 from relet.store.port.values import JobUsage, LimitPause
 
 RETENTION = ((HOUR, 35 * DAY), (DAY, 400 * DAY))

@@ -1,4 +1,4 @@
--- Keeps a flow with a `flow.each` loop until its rerun has inherited the cursors. See `flows/cursors.py`.
+-- Keeps a flow with a `flow.each` loop until its rerun has inherited the cursors. See `flows/rounds.py`.
 
 create or replace function relet.staying(low uuid, high uuid, since bigint) returns setof uuid language sql stable as $$
     select job_id from relet.waiting where job_id >= low and job_id < high

@@ -8,14 +8,15 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
+from enum import StrEnum
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from relet.errors import Refused
+from relet.job.stored_texts import STORE_MOVED_PREFIX
 from relet.store.db.db_connection import Row
 from relet.store.db.moved import MOVE_TABLE
-from relet.store.move.record import MoveRecord
 
 T = TypeVar("T")
 
@@ -226,3 +227,158 @@ class Database(ABC):
 
         self._write(checked)
         self.record = record
+
+
+# The progress of `relet move`, which moves a store to another database. Each database saves its own status.
+
+
+class Phase(StrEnum):
+    """The stage that a move between two databases has reached, as saved in one of them.
+
+    The source goes through LEAVING, SWITCHED and LEFT. The target goes through FILLING, VERIFIED and OPEN.
+    """
+
+    LEAVING = "leaving"
+    """The move has begun, and the old store refuses work. It is still possible to abort the move."""
+    SWITCHED = "switched"
+    """`relet move` has switched from this store to the new one, but may not have copied all finished jobs yet."""
+    LEFT = "left"
+    """All jobs, including the finished ones, have been copied to the new store. This old store is no longer needed."""
+    FILLING = "filling"
+    """The new store accepts no work yet, and its copy of the data is incomplete."""
+    VERIFIED = "verified"
+    """The new store has a verified copy of the unfinished jobs, but accepts no work yet."""
+    OPEN = "open"
+    """The new store accepts work, while the finished jobs are still being copied to it."""
+
+
+TARGET_PHASES = (Phase.FILLING, Phase.VERIFIED, Phase.OPEN)
+ABOVE_ALL_IDS = b"\xff" * 16
+LOWEST_ID = bytes(16)
+
+
+class MoveRecord(msgspec.Struct, frozen=True):
+    """The progress of `relet move`, which copies a store to another database. Each database saves its own record.
+
+    Before each write, the command checks that no other process has changed the record.
+    """
+
+    phase: Phase
+    move_id: str
+    """A new id for each attempt of `relet move`, created when the source database stops accepting work.
+
+    After an attempt is rolled back, the source accepts work again and its jobs change. The id lets the next attempt
+    recognize that the data copied earlier is out of date.
+    """
+    origin: str
+    """The unique id of the store that is being moved, from its table `origin`."""
+    other_url: str
+    """The URL of the other store, without secrets."""
+    copy_id: str = ""
+    """Identifies one copy of the jobs in the new database. A move that has to start copying again gets a new id.
+
+    When the new database takes over, the old one saves this id too, to record which copy replaced it.
+    """
+    history_below: bytes = ABOVE_ALL_IDS
+    """Finished jobs with an id below this one have not been copied to the new database yet."""
+    started_at: int = 0
+    """When copying to the new database began. This time is saved only in the new database."""
+
+    def in_phase(self, phase: Phase) -> MoveRecord:
+        return msgspec.structs.replace(self, phase=phase)
+
+    @property
+    def refusal(self) -> str:
+        """The error message for callers while `relet move` blocks this database, or "" if it accepts work."""
+        if self.phase is Phase.OPEN:
+            return ""
+        if self.phase in TARGET_PHASES:
+            return (
+                f"{STORE_MOVED_PREFIX} until the jobs of {self.other_url} have arrived. Nothing was written. "
+                "Try again shortly. If the move was interrupted, run the same relet move command again."
+            )
+        return (
+            f"{STORE_MOVED_PREFIX}, and {self.other_url} replaces it. Nothing was written. "
+            "Change the store URL of this program, and restart it."
+        )
+
+
+# Specify how each of Relet's tables is copied to another database. A test fails if a table is not listed.
+
+
+UNFINISHED = ("waiting", "scheduled", "ready", "running", "dead")
+"""The tables that list jobs which may still run, one table per job state. Dead jobs count, as they can be retried."""
+
+WHOLE = (
+    *UNFINISHED,
+    *("unique_key", "control", "crowd", "order_line", "order_arrival", "inbox", "event"),
+    *("end_notice", "adapter_value", "idempotency_key"),
+    *("session", "task_fingerprint", "suspect", "seat", "schedule", "firing"),
+    *("limit_rule", "tally", "gate", "slot", "breaker", "probe", "hold", "weight", "share", "queue"),
+    *("spend", "budget", "budget_use"),
+    *("figure", "event_count", "ran", "uncounted", "depth", "done_last"),
+    *("health", "health_change", "watched", "outage", "muted", "cause", "saved_view", "deployment"),
+    *("token", "visit", "once", "common_secret", "origin", "alert_channel", "silence", "outbox", "webhook"),
+)
+"""The tables that `relet move` copies completely, in this order, before the new database is put to use.
+
+The table `queue` comes after the table `share`, because a trigger on `share` writes to `queue`. The table `webhook`
+comes last, so that copying the other tables sends no webhooks.
+"""
+
+DETAILS = {
+    "attempt": "job_id",
+    "log_line": "job_id",
+    "usage": "job_id",
+    "edge": "child_id",
+    "step": "job_id",
+    "member": "batch_id",
+    "batch": "id",
+    "delivery_attempt": "delivery_id",
+    "delivery": "id",
+    "bulk_item": "action_id",
+    "bulk_action": "id",
+    "audit": "id",
+}
+"""The tables with the details of finished jobs, such as logs. `relet move` may copy them before the jobs themselves."""
+
+JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
+"""The main tables that store a finished job, in the order in which one transaction copies the job's rows.
+
+`job` comes last so that copying sends no webhooks. The database triggers that send webhooks do nothing while the job
+has no row in `job`.
+"""
+
+OWNER_COLUMNS = DETAILS | JOBS
+"""The tables of job history, each with the column that says which job, batch or other record a row belongs to.
+
+That column is the first of the primary key. `relet move` copies these tables in two phases. The rows that unfinished
+jobs need go first (see `copier.py`). The rest follow once the new database is in use.
+"""
+
+COPIED = (*OWNER_COLUMNS, *WHOLE)
+
+NOT_COPIED = {
+    "schema_version": "Each store records its own migrations.",
+    "counter": "SQLite's counters are PostgreSQL's sequences. See `Transaction.counters`.",
+    "retired": "It lists PostgreSQL's dropped partitions, and is emptied before a move.",
+}
+
+ROW_FILTERS = {"done_last": "what <> 'timeline' and substr(what, 1, 6) <> 'steady'"}
+"""For each listed table, a SQL condition that selects the rows to copy when a store is moved.
+
+The other rows describe the old database server or its clock, and do not apply to the new one.
+"""
+
+NOT_FENCED = frozenset({"done_last"})
+"""The tables that stay writable while `relet move` blocks all other writes.
+
+After a PostgreSQL failover, every new connection writes to `done_last`, the table that records when background work
+last ran. If that write were blocked, `relet move` itself could not reconnect.
+"""
+
+COUNTERS = ("ready", "event")
+"""The counters that number ready jobs and events. They exist in both SQLite and PostgreSQL, so their values are copied.
+
+PostgreSQL keeps each in a sequence with the suffix `_seq`.
+"""

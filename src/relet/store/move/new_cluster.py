@@ -18,8 +18,8 @@ from relet.store.cluster.config import Cluster
 from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.replica import connect
 from relet.store.move.cluster import cluster_url
+from relet.store.move.database import MoveRecord, Phase
 from relet.store.move.protocol import close_source
-from relet.store.move.record import MoveRecord, Phase
 from relet.store.move.sqlite import SqliteDatabase
 from relet.store.sqlite.open import REPLICA_APPLICATION_ID
 

@@ -19,8 +19,7 @@ from relet.store.db.db_connection import Row
 from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_postgres, rename
 from relet.store.db.tables import table_names
-from relet.store.move.database import Database, Layout, Table, Transaction, column_list
-from relet.store.move.tables import COUNTERS, NOT_FENCED
+from relet.store.move.database import COUNTERS, NOT_FENCED, Database, Layout, Table, Transaction, column_list
 from relet.store.postgres.address import Address
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.migrate import migrate

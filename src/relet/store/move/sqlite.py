@@ -11,8 +11,7 @@ from relet.store.db.db_connection import Row
 from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_sqlite
 from relet.store.db.tables import SQLITE_PREFIX, table_names
-from relet.store.move.database import Database, Layout, Table, Transaction, column_list
-from relet.store.move.tables import NOT_FENCED
+from relet.store.move.database import NOT_FENCED, Database, Layout, Table, Transaction, column_list
 from relet.store.sqlite.migrate import migrate
 from relet.store.sqlite.open import file_connection
 from relet.store.sqlite.store import sync_webhook_triggers

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from relet.rules.monitoring.alert_destination import ChannelKind
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import ChannelKind, Severity
 from relet.runtime.clock import MINUTE, SECOND
 
 BEAT_RECORD_US = 10 * SECOND

@@ -1,15 +1,22 @@
-"""The store's types for the inbox.
-
-The inbox is a table into which any SQL client inserts a task's name and arguments. One transaction deletes a row and
-writes its job, so each row is enqueued exactly once.
-"""
+"""The store's types for the jobs that arrive through a table: the inbox, or an application's outbox."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum, auto
 from typing import NamedTuple, Protocol
 
-from relet.job.job import NewJob
+import msgspec
+
+from relet.job.job import NewBatch, NewJob
+from relet.runtime.clock import MINUTE
+from relet.store.port.flows import NewEvent
+
+# The store's types for the inbox.
+#
+# The inbox is a table into which any SQL client inserts a task's name and arguments. One transaction deletes a row and
+# writes its job, so each row is enqueued exactly once.
+
 
 MAX_BATCH_BYTES = 2 * 1024 * 1024
 """The size of arguments and options at which a batch of rows ends. This bounds its memory and its time under a lock."""
@@ -89,3 +96,41 @@ class InboxJobBuilder(Protocol):
         `row` is the request, which was inserted by SQL into the table `inbox`. The dead letter replaces it.
         """
         ...
+
+
+# The store's types for the outbox in the application's database. See `relet.maintain.outbox`.
+
+
+MAX_WAIT_US = MINUTE
+"""How long a row may stay in the outbox before that is a problem."""
+
+
+class OutboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One enqueue or one event. Its JSON is stored in the outbox, so the names of all nested fields must stay."""
+
+    jobs: list[NewJob] = []
+    batches: list[NewBatch] = []
+    event: NewEvent | None = None
+    made_at: int | None = None
+    """The time of the call. It is not in the JSON, so the relay copies it from the row."""
+
+
+class Obstacle(StrEnum):
+    """The reason why rows stay in the outbox."""
+
+    UNKNOWN = auto()
+    QUEUE_CLOSED = auto()
+    KEY_MISSING = auto()
+    NEWER_VERSION = auto()
+    ERROR = auto()
+
+
+class OutboxStall(msgspec.Struct, frozen=True):
+    """Describes the rows that are stuck in an outbox."""
+
+    rows: int
+    """The number of rows, or 0 if the outbox cannot be read."""
+    since_at: int
+    obstacle: Obstacle = Obstacle.UNKNOWN
+    detail: str = ""
+    """The closed queue, the missing key or the error."""

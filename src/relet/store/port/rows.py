@@ -10,8 +10,7 @@ from relet.job.state import State
 from relet.rules.limits import breaker
 from relet.rules.limits.limits import QueueLimit, QueueRule
 from relet.rules.schedules.firing import ScheduleProgress
-from relet.rules.schedules.schedule import Mode, Schedule
-from relet.rules.schedules.trials import is_disabled_by_failures, next_trial_at
+from relet.rules.schedules.schedule import Mode, Schedule, is_disabled_by_failures, next_trial_at
 from relet.rules.webhooks import webhook
 
 
@@ -499,3 +498,64 @@ class DeadFilter(msgspec.Struct, frozen=True):
     least: bytes | None = None
     """The lowest job id to search, as in `JobFilter`."""
     limit: int = 50
+
+
+# The rows for order keys, which make jobs with the same key run one at a time.
+
+
+class LineRow(NamedTuple):
+    """The jobs that share one order key and so run one at a time: the first job, and the number waiting behind it."""
+
+    key: str
+    head: JobRow
+    waiting: int
+    """The number of jobs with this order key that are waiting for the first one to finish, counted up to 10,000."""
+
+
+# The rows that the store returns when it reads batches and the dependencies between jobs.
+
+
+class EdgeRow(NamedTuple):
+    """A dependency: the child job waits for its parent, which is a job or a batch."""
+
+    child_id: bytes
+    parent_id: bytes
+    need: str
+    """The parent's outcome that the child requires: "success", "failure", or "end" for any outcome."""
+    hold: bool
+    """If True and the parent becomes a dead letter, the child keeps waiting for the parent to be retried."""
+    outcome: str | None
+    """How the parent job ended, or None if the child job is still waiting for it."""
+    name: str | None
+    """The task name of the listed parent or child job, or its label if it is a batch. None if it was deleted."""
+    is_batch: bool
+    """True if the listed parent or child is a batch of jobs, and False if it is a single job."""
+    state: str | None
+    """The state of the job at the other end of this dependency. For a batch, it is "open", "succeeded" or "failed"."""
+
+
+class ParentRow(msgspec.Struct, frozen=True):
+    """The outcome and result of a parent, as its child job receives them."""
+
+    parent_id: bytes
+    outcome: str | None
+    task: str | None
+    """The parent job's task name, or None if the parent is a batch or has been deleted."""
+    result: str | None
+    state: str | None
+    """The parent job's state, "succeeded" or "cancelled". None if the parent is dead, has been deleted, or is a batch.
+    """
+
+
+class BatchRow(NamedTuple):
+    """A batch with the number of its jobs in each state. `total` is the sum of those numbers."""
+
+    id: bytes
+    label: str
+    total: int
+    open: int
+    succeeded: int
+    dead: int
+    cancelled: int
+    created_at: int
+    ended_at: int | None

@@ -19,12 +19,12 @@ These rules apply to all methods:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from relet.job.job import ClaimKey
 from relet.job.settlement import Settle, SettleAnswer
-from relet.store.port.values import JobUpdates
+from relet.store.port.values import JobUpdates, Notification
 
 if TYPE_CHECKING:
     from relet.store.relational.insights import RelationalInsights
@@ -120,3 +120,21 @@ KnownClaims = Sequence[ClaimKey] | None
 
 Each entry is (job id, number of times that the job has been claimed).
 """
+
+
+# The protocol through which a store wakes an idle worker.
+
+
+class Notifier(Protocol):
+    """A wake-up signal that new work may be available. Signals can be spurious or lost, so workers also poll."""
+
+    def fileno(self) -> int:
+        """Return a file descriptor that becomes readable on a notification, for use with `select`."""
+        ...
+
+    def take(self) -> Collection[Notification]:
+        """Return the notifications that have arrived since the last call.
+
+        Never blocks, and is cheap enough for every claim.
+        """
+        ...

@@ -6,33 +6,34 @@ settings before it saves the job's outcome. That write must be fast, because oth
 
 from __future__ import annotations
 
+import re
 from contextlib import AbstractContextManager, suppress
+from functools import lru_cache
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import TransactionStatus
 
 from relet.errors import StoreUnavailable, UsageError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
 from relet.store.db.db_connection import DbConnection, Tx
-from relet.store.jobs.effects import RelationalEffects
-from relet.store.jobs.turn import fence_of
+from relet.store.jobs.turn import RelationalEffects, fence_of
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
+from relet.store.postgres.address import Address
 from relet.store.postgres.connection import (
     DEADLINE_US,
     LOST_HOST_SETTINGS,
     RELET_SETTINGS,
     STATEMENT_MS,
+    TRANSACTION_TIMED_OUT,
     USE_DEFAULT_SETTINGS,
     USE_RELET_SETTINGS,
 )
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
-from relet.store.postgres.failures import TRANSACTION_TIMED_OUT
-from relet.store.postgres.run_locks import marking_sql
-from relet.store.postgres.turn import all_plain, run_turn_statement
-from relet.store.postgres.turn_updates import bind_logs_and_progress, fits_one_round_trip
+from relet.store.postgres.turn import all_plain, bind_logs_and_progress, fits_one_round_trip, run_turn_statement
 from relet.store.postgres.wire import applying
 
 USER_STATEMENT_DEADLINE_US = 24 * 3600 * SECOND
@@ -121,3 +122,43 @@ class PostgresEffects(RelationalEffects):
     def roll_back(self) -> None:
         self.connection.deadline_us = DEADLINE_US
         super().roll_back()
+
+
+# Mark the transaction of a `ctx.transaction()` with its run, and end the transactions of earlier runs.
+#
+# The mark is a suffix of `application_name`. An advisory lock would take a query, after which the task could no longer
+# choose its isolation level. Like the lock, the name ends with the transaction, also behind a pooler.
+
+
+OWN_NAME_CHARS = 25
+"""What the mark leaves of the 63 characters that PostgreSQL keeps."""
+
+
+def marking_sql(address: Address, mark: RunMark) -> str:
+    """Return SQL that marks the current transaction, and makes the server end it if the run's host is lost."""
+    settings = mark.keepalives() | {"application_name": f"{_own_name(address)}{_label(address, mark)}{mark.number}"}
+    return "; ".join(f"set local {name} = '{value}'" for name, value in settings.items())
+
+
+def end_earlier_runs(db: PostgresDbConnection, mark: RunMark) -> int | None:
+    """End the transactions of this job's or step's earlier runs. Return the process id of one that this role may not end."""
+    with db.single_read() as tx:
+        outdated = tx.all("outdated_transactions", label=_label(db.address, mark), n=mark.number)
+    refused: int | None = None
+    for pid, name in outdated:
+        with db.single_read() as tx:
+            try:
+                tx.all("outdated_transaction_end", pid=pid, label=name)
+            except psycopg.errors.InsufficientPrivilege:
+                refused = pid
+    return refused
+
+
+def _label(address: Address, mark: RunMark) -> str:
+    return f" run {mark.digest(address.schema):016x}/"
+
+
+@lru_cache(16)
+def _own_name(address: Address) -> str:
+    name = str(conninfo_to_dict(address.conninfo).get("application_name") or "")
+    return re.sub(r"[^ -~]|['\\]", "?", name)[:OWN_NAME_CHARS]

@@ -10,8 +10,7 @@ import msgspec
 from relet.job.dependencies import has_all_parents_in, topological_order
 from relet.job.job import Flag, NewBatch, NewJob
 from relet.job.unique_conflict import ConflictAction, choose_action, key_of
-from relet.store.db.db_connection import Row
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import Row, run_script
 from relet.store.db.statements import load
 from relet.store.dependencies import order_keys
 from relet.store.jobs.enqueue import (

@@ -23,8 +23,7 @@ from relet.runtime.threads import Thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import DeadlineConnection, probe
-from relet.store.postgres.failures import is_connection_lost, translate
+from relet.store.postgres.connection import DeadlineConnection, is_connection_lost, probe, translate
 
 GRACE_US = 500 * MS
 """How long to wait for the other hosts to reply once a writable host is found.

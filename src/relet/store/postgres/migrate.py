@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from relet.errors import Contended
 from relet.runtime.clock import SECOND, SystemClock, jitter, pause
-from relet.store.db.migrate import Report, check, pending
 from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_postgres
-from relet.store.db.tables import VERSION_TABLE, Inventory, checked_version
+from relet.store.db.tables import VERSION_TABLE, Inventory, Report, check, checked_version, pending
 from relet.store.postgres.connection import DeadlineConnection
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 

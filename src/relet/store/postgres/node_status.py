@@ -14,8 +14,7 @@ from relet.runtime.clock import SystemClock
 from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.port.nodes import NodeRole, NodeRow, NodeStatusReport
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import DeadlineConnection, probe
-from relet.store.postgres.failures import is_connection_lost
+from relet.store.postgres.connection import DeadlineConnection, is_connection_lost, probe
 from relet.store.postgres.hosts import failover_statement, failure_reason, timeline_of
 
 _CLOCK = SystemClock()

@@ -7,7 +7,7 @@ from contextlib import closing
 from relet.runtime.clock import SystemClock
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.db.contention import retry_after_disconnect
-from relet.store.db.migrate import Report
+from relet.store.db.tables import Report
 from relet.store.postgres.address import Address
 from relet.store.postgres.db_connection import PostgresDbConnection
 from relet.store.postgres.migrate import migrate, verify

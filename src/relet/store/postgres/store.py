@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
 import msgspec
+import psycopg
 from msgspec.structs import asdict, replace
 
 from relet.errors import Contended, OutcomeUnknown, StoreError
@@ -21,10 +22,10 @@ from relet.rules.monitoring.health import Rules
 from relet.runtime.clock import SECOND
 from relet.store.db.call_timer import UNIQUE_KEY_WAIT_US, current_timer
 from relet.store.db.contention import Reconnecting, retry_transient
-from relet.store.db.db_connection import Row, Tx, now_in
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import Row, Tx, now_in, run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS
 from relet.store.flows.recording import write_records
+from relet.store.jobs import recovery
 from relet.store.jobs.enqueue_routes import POSTGRES_ROUTES, POSTGRES_TRANSACTION_ROUTES, NeedsGeneralRoute, Route
 from relet.store.jobs.insert_params import CHUNK
 from relet.store.jobs.single_enqueue import enqueue_single
@@ -34,9 +35,8 @@ from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
-from relet.store.port.notifier import Notifier
 from relet.store.port.run_locks import BlockedRun, Blocker, RunMark
-from relet.store.port.store import EffectsTransaction, Insights, KnownClaims, StoreTransaction
+from relet.store.port.store import EffectsTransaction, Insights, KnownClaims, Notifier, StoreTransaction
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,
@@ -50,8 +50,9 @@ from relet.store.port.values import (
     WhileWaiting,
 )
 from relet.store.postgres.arrays import ids, integers, texts
+from relet.store.postgres.connection import AlreadyThere
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
-from relet.store.postgres.effects import AFTER_CHECKPOINT, PostgresEffects
+from relet.store.postgres.effects import AFTER_CHECKPOINT, PostgresEffects, end_earlier_runs
 from relet.store.postgres.enqueue import (
     KeyNotTaken,
     SharedQueue,
@@ -61,21 +62,21 @@ from relet.store.postgres.enqueue import (
     insert_ordered_jobs,
     with_shares,
 )
-from relet.store.postgres.failures import AlreadyThere
-from relet.store.postgres.insights import PostgresInsights
-from relet.store.postgres.lease import read_idle_state, read_session_state, read_state_with_all_claims
+from relet.store.postgres.migrate import version as schema_version
 from relet.store.postgres.notifier import PostgresNotifier, SleepState
-from relet.store.postgres.run_locks import end_earlier_runs
 from relet.store.postgres.turn import (
     TurnRunner,
     TurnStatementResult,
     all_plain,
+    bind_updates,
     collect_answers,
+    fits_one_round_trip,
     run_turn_statement,
+    run_turn_with_updates,
     settle_and_admit_next,
     settle_any,
 )
-from relet.store.postgres.turn_updates import bind_updates, fits_one_round_trip, run_turn_with_updates
+from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.store import RelationalStore
 
 _INSERTS = {Route.PLAIN: insert_jobs, Route.TENANTS: insert_fair_share_jobs, Route.ORDERED: insert_ordered_jobs}
@@ -456,3 +457,143 @@ def drop_oldest_day(db: PostgresDbConnection, older_us: int) -> int | None:
         dropped: int | None = tx.all("retire", older_us=older_us)[0][0]
         return dropped
     return None
+
+
+# Read which jobs a worker still owns, and whether an operator has asked it to stop or to cancel a job.
+#
+# A worker makes this check every second, but usually only for the jobs that it knows it is running. It rarely asks for
+# the list of all its jobs, because that query can be slow. Each finished job leaves a dead index entry behind, and
+# vacuum cannot remove those while an old transaction is open.
+
+
+LIST_CLAIMS_TIMEOUT_MS = 2_000
+"""The timeout of the query that lists a worker's claimed jobs when the worker renews its lease.
+
+If the query times out, the renewal checks only the jobs that the worker reports as running.
+"""
+
+
+def read_session_state(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
+    """Return the jobs that a worker still owns (only those in `known`, if given), and any operator requests for it."""
+    if known is None:
+        return recovery.read_session_status(tx, session_id)
+    known_ids = ids([job_id for job_id, _ in known])
+    epochs = integers([epoch for _, epoch in known])
+    return recovery.read_session_status(tx, session_id, "session_known", known_ids=known_ids, epoch_integers=epochs)
+
+
+def read_idle_state(db: PostgresDbConnection, session_id: bytes) -> SessionStatus | None:
+    """Read the status of a worker that has no running jobs, using only one statement.
+
+    Returns None if the worker's registration has expired or ended, or if a circuit breaker is open. The caller must
+    then use `read_session_state`.
+    """
+    with db.single_read() as tx:
+        state = tx.all("session_state", session_id=session_id)
+    return next(
+        (
+            SessionStatus(True, now, verb=verb)
+            for verb, now, live, has_open_breaker in state
+            if live and not has_open_breaker
+        ),
+        None,
+    )
+
+
+def read_state_with_all_claims(db: PostgresDbConnection, session_id: bytes, known: KnownClaims) -> SessionStatus:
+    """Read a worker's status after a lease renewal, including all the jobs that the worker owns.
+
+    If listing all jobs times out, check only the jobs in `known`. Raising the timeout error would make the successful
+    renewal look like a failure.
+    """
+    try:
+        with db.read() as tx:
+            tx.connection.execute(f"set local statement_timeout = {LIST_CLAIMS_TIMEOUT_MS}".encode())
+            return read_session_state(tx, session_id)
+    except Contended:
+        if known is None:
+            raise
+    with db.read() as tx:
+        return read_session_state(tx, session_id, known)
+
+
+# Read PostgreSQL's schema version, durability settings, size and connection statistics.
+
+
+_PROBE = "doctor"
+"""The payload of the NOTIFY with which `relet doctor` tests notifications.
+
+No worker has this id, so the test does not wake any worker.
+"""
+
+
+class PostgresInsights(RelationalInsights):
+    """The store's read-only queries, extended with facts about PostgreSQL."""
+
+    def __init__(self, db: PostgresDbConnection) -> None:
+        super().__init__(db)
+        self._postgres = db
+
+    def schema(self) -> tuple[int, int]:
+        return schema_version(self._postgres)
+
+    def engine_facts(self) -> dict[str, Any]:
+        """Return facts about the server for `relet doctor`.
+
+        The keys are `engine`, `version`, `durable`, `durability`, `size_bytes`, `connections`, `max_connections`,
+        `role_limit` and `role_connections` (the role's own limit or None, and its use of it),
+        `oldest_transaction_us`, `missing_privileges`, `pooled`, `listen` (whether notifications reach this connection),
+        `notifications_percent` (how full the server's notification queue is), `logical_replication` (whether it covers
+        the jobs) and `has_alembic` (whether Alembic's version table is in the same database). For a pooler,
+        `keeps_statements` and `has_listen_url` tell whether statements stay prepared and whether `listen_url` is set.
+        `oldest_snapshot` and `public_access` are the results of the statements that are named after them.
+        """
+        can_listen = self._receives_notifications()
+        with self._postgres.read() as tx:
+            keeps_statements = tx.wire.keeps_statements
+            role_limit, role_connections = tx.all("engine_role_limit")[0]
+            version, commit, fsync, size, max_connections, connections, oldest_us, queue_percent = tx.all(
+                "engine_facts"
+            )[0]
+            missing_privileges = [
+                privilege for (privilege,) in tx.all("engine_lacks", schema=self._postgres.address.schema)
+            ]
+            oldest_snapshot = next(iter(tx.all("engine_oldest_snapshot")), None)
+            public_access = tx.all("engine_public_access", schema=self._postgres.address.schema)
+            has_alembic = tx.all("catalog_has_alembic")[0][0]
+            is_replicated = tx.all("engine_is_replicated")[0][0]
+        return {
+            "engine": "postgresql",
+            "version": version,
+            "durable": commit != "off" and fsync == "on",
+            "durability": f"synchronous_commit = {commit}, fsync = {fsync}",
+            "size_bytes": size,
+            "connections": connections,
+            "max_connections": max_connections,
+            "role_limit": role_limit,
+            "role_connections": role_connections,
+            "oldest_transaction_us": oldest_us,
+            "oldest_snapshot": oldest_snapshot,
+            "public_access": public_access,
+            "missing_privileges": missing_privileges,
+            "pooled": self._postgres.pooled,
+            "keeps_statements": keeps_statements,
+            "has_listen_url": self._postgres.address.listen is not None,
+            "listen": can_listen,
+            "notifications_percent": queue_percent,
+            "logical_replication": bool(is_replicated),
+            "has_alembic": bool(has_alembic),
+        }
+
+    def _receives_notifications(self) -> bool:
+        db = self._postgres
+        if not db.listen():
+            return False
+        db.take_notifications()
+        channel = f"relet_{db.address.schema}"
+        with suppress(Contended), db.translating_errors():  # The server's notification queue may be full.
+            db.wire.command(f"notify \"{channel}\", '{_PROBE}'".encode())
+        if db.pooled and (listening := db.listening_wire) is not None:
+            with suppress(psycopg.Error):  # An empty query makes the server deliver any pending notifications.
+                listening.command(b"select")
+        return bool(db.take_notifications())

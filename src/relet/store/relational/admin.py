@@ -5,17 +5,129 @@ This module implements saved searches and the history of app releases. The other
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping, Sequence
 from functools import partial
 
+from relet.formats.envelope import PREFIX
 from relet.formats.textsafe import storable
 from relet.rules.limits.customer import PARKED_US
-from relet.runtime.clock import DAY
-from relet.store.db.contention import BatchWork, one_statement
-from relet.store.jobs.bulk import BulkMethods, BulkReading, prune_bulk_actions
+from relet.rules.monitoring.cause import Cause, CauseHistory, cause_key, group_by_cause, update_history
+from relet.rules.webhooks import webhook
+from relet.runtime.clock import DAY, FAR_FUTURE
+from relet.store.db.contention import BatchWork, StoreMethods, one_statement, retry_transient
+from relet.store.db.db_connection import Tx
+from relet.store.jobs.bulk import BulkMethods, BulkReading, UndoMethods, prune_bulk_actions
 from relet.store.jobs.holds import HoldMethods, HoldReading
-from relet.store.jobs.undoing import UndoMethods
+from relet.store.jobs.listing import read_job
+from relet.store.jobs.muting import MAX_DEAD_EXAMINED
 from relet.store.port.problems import ReadyJob
-from relet.store.relational.causes import CauseMethods, CauseReading
+from relet.store.relational.webhooks import subscribed_webhooks
+
+# Store the history of failure causes (groups of dead letters with similar errors), and notify webhooks of them.
+#
+# The history records when each cause first appeared and when it recurred, and an operator's note on it.
+
+
+class CauseMethods(StoreMethods):
+    """Store methods that record when each group of similar failures first appeared and when it came back."""
+
+    @retry_transient
+    def track_causes(self, since: int = 0) -> None:
+        """Group dead letters by similar errors, and update the history of each group.
+
+        Webhooks are notified once when an error first appears, and once each time it comes back. This reads at most the
+        latest 10,000 unresolved dead letters, and skips any that failed before `since`.
+        """
+        with self._db.read() as tx:
+            failures = tx.all("cause_failures", since_at=since, until_at=FAR_FUTURE, cap=MAX_DEAD_EXAMINED)
+            # Skip errors that this process cannot decrypt, because they cannot be grouped by cause.
+            causes = group_by_cause(failure for failure in failures if not failure[2].startswith(PREFIX))
+            histories = _read_histories(tx, [cause.key for cause in causes])
+            recurred = _recurred_causes(tx, causes, histories)
+        for cause in causes:
+            before = histories.get(cause.key)
+            history = update_history(before, cause, complete=cause.key in recurred)
+            if history != before:
+                self.isolation.run_one(f"cause {cause.key}", partial(self._record_cause, cause, before, history))
+
+    def _record_cause(self, cause: Cause, before: CauseHistory | None, history: CauseHistory) -> None:
+        with self._db.write() as tx:
+            _write_history(tx, cause, before, history)
+
+    @retry_transient
+    def note_cause(self, cause: str, note: str, by: str) -> bool:
+        """Replace the operator's note on a group of similar failures. Returns False if no such group is stored."""
+        with self._db.write() as tx:
+            return tx.run("cause_note", cause=cause, note=storable(note), by=storable(by)) > 0
+
+
+def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, CauseHistory]) -> set[str]:
+    """Return the keys of the errors that have come back after being fixed.
+
+    An error has come back if it has new dead letters, and all its old dead letters are marked as resolved.
+
+    To save reading all the old ones, the most recent is checked first. If the error was never fixed, that one is
+    usually unresolved, which settles the question.
+    """
+    renewed = [known for cause in causes if (known := histories.get(cause.key)) and cause.first_at > known.last_at]
+    quiet = [known for known in renewed if known.key not in (_open_causes(tx, known.last_at, known.last_at) or ())]
+    if not quiet:
+        return set()
+    # Look for older dead letters that are still unresolved. They show that their error was never fixed.
+    until_at = max(known.last_at for known in quiet)
+    older = _open_causes(tx, min(known.first_at for known in quiet), until_at)
+    if older is None:
+        return set()
+    return {known.key for known in quiet if older.get(known.key, FAR_FUTURE) > known.last_at}
+
+
+def _open_causes(tx: Tx, since_at: int, until_at: int) -> dict[str, int] | None:
+    """Group this period's unresolved dead letters by similar errors, and return the time of each group's first failure.
+
+    Returns None if there are too many dead letters to examine.
+    """
+    failures = tx.all("cause_failures", since_at=since_at, until_at=until_at, cap=MAX_DEAD_EXAMINED)
+    if len(failures) >= MAX_DEAD_EXAMINED:
+        return None
+    return {cause_key(task, error): failed_at for _, task, error, failed_at in failures}
+
+
+def _write_history(tx: Tx, cause: Cause, before: CauseHistory | None, history: CauseHistory) -> None:
+    times = {"first_at": history.first_at, "last_at": history.last_at, "returned_at": history.returned_at}
+    if not tx.run("cause_seen", cause=cause.key, former_at=-1 if before is None else before.last_at, **times):
+        return
+    if before is None or before.returned_at != history.returned_at:
+        _notify_webhooks(tx, cause, "cause.new" if before is None else "cause.returned")
+
+
+def _notify_webhooks(tx: Tx, cause: Cause, event: str) -> None:
+    """Notify webhooks that jobs are failing with a new error, or with an error that has come back.
+
+    Nothing is sent if an operator has muted the error. Nothing is sent either for old failures that Relet notices only
+    now, for example after an upgrade.
+    """
+    job = read_job(tx, cause.jobs[0])
+    is_old = cause.first_at < int(tx.all("session_now")[0][0]) - DAY
+    if job is None or is_old or job.task == webhook.TASK or any(row[0] == cause.key for row in tx.all("muted_all")):
+        return
+    params = {"event": event, "job_id": job.id, "epoch": job.epoch, "details": json.dumps({"cause": cause.key})}
+    for name in subscribed_webhooks(tx, event, job.queue, job.task):
+        tx.run("cause_alert", webhook=name, **params)
+
+
+def _read_histories(tx: Tx, causes: Sequence[str]) -> dict[str, CauseHistory]:
+    return {row[0]: CauseHistory(*row) for row in tx.each("cause_row", [{"cause": cause} for cause in causes])}
+
+
+class CauseReading(StoreMethods):
+    """Read-only queries for the history of groups of similar failures."""
+
+    def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
+        """Return the stored history of each of these groups of similar failures, by the group's key."""
+        with self._db.read() as tx:
+            return _read_histories(tx, causes)
+
 
 KEEP_CAUSES_US = 90 * DAY
 

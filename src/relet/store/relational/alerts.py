@@ -6,9 +6,7 @@ import msgspec
 
 from relet.formats.envelope import key_of
 from relet.formats.textsafe import storable
-from relet.rules.monitoring.alert_destination import Destination
-from relet.rules.monitoring.alerts import AlertState
-from relet.rules.monitoring.severity import Severity
+from relet.rules.monitoring.alerts import AlertState, Destination, Severity
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow, BeatRow, SilenceRow
 

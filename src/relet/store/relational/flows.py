@@ -16,10 +16,9 @@ from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob, options_of
 from relet.job.steps import StepRow
 from relet.store.db.contention import retry_transient
-from relet.store.db.db_connection import Params, Tx
-from relet.store.db.script import run_script
-from relet.store.flows.cursors import earlier_mailboxes, inherit_cursors, share_events
+from relet.store.db.db_connection import Params, Tx, run_script
 from relet.store.flows.delivery import (
+    EventRetentionMethods,
     answer_new_waits,
     deliver_event,
     deliver_pending_events,
@@ -27,17 +26,13 @@ from relet.store.flows.delivery import (
     store_event,
     wake_flows,
 )
-from relet.store.flows.event_retention import EventRetentionMethods
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
-from relet.store.flows.rounds import begin_next_round
-from relet.store.flows.skip import skip_step
+from relet.store.flows.rounds import begin_next_round, earlier_mailboxes, inherit_cursors, share_events
 from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
-from relet.store.flows.waits import assign_positions, keep_earliest_event
-from relet.store.jobs.abandon import abandon_records
+from relet.store.flows.waits import assign_positions, keep_earliest_event, skip_step
 from relet.store.jobs.enqueue import enqueue_in
-from relet.store.jobs.flow_rerun import rerun_if_unread
-from relet.store.jobs.flow_start import start_job
+from relet.store.jobs.flow_jobs import abandon_records, rerun_if_unread, start_job
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.values import Enqueued

@@ -14,7 +14,7 @@ from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading
 from relet.store.limits.breakers import BreakerReading
 from relet.store.limits.budgets import BudgetReading
-from relet.store.limits.keyed_limit_rules import KeyedLimitReading
+from relet.store.limits.keyed_limits import KeyedLimitReading
 from relet.store.limits.queues import QueueReading, oldest_ready
 from relet.store.metrics.costs import CostReading
 from relet.store.metrics.health import HealthReading
@@ -25,8 +25,8 @@ from relet.store.port.rows import SessionRow
 from relet.store.relational.admin import AdminReading
 from relet.store.relational.problems import ProblemReading
 from relet.store.relational.webhooks import WebhookReading
-from relet.store.schedules.next_check import queues_of_due_schedules
 from relet.store.schedules.reading import ScheduleReading
+from relet.store.schedules.schedules import queues_of_due_schedules
 
 if TYPE_CHECKING:
     from relet.rules.why.jobs import JobSituation

@@ -6,7 +6,7 @@ The active role is called the group's "seat".
 from __future__ import annotations
 
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.port.leadership import Seat
+from relet.store.port.values import Seat
 
 
 class LeadershipMethods(StoreMethods):

@@ -8,8 +8,8 @@ from math import ceil
 
 from relet.job.job import options_of
 from relet.job.newer_code import MAX_DELAY_US
-from relet.rules.limits.keyed_limits import FOREVER
-from relet.rules.monitoring.losses import Outcomes
+from relet.rules.limits.limits import FOREVER
+from relet.rules.monitoring.health import Outcomes
 from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.db.contention import StoreMethods

@@ -14,26 +14,21 @@ from relet.job.job import Claim, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import Clock, SystemClock
 from relet.store.db.contention import retry_transient
-from relet.store.db.db_connection import DbConnection, Tx, now_in
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import DbConnection, Tx, now_in, run_script
 from relet.store.dependencies.consequences import consequences
-from relet.store.dependencies.order_key_methods import OrderKeyMethods
-from relet.store.dependencies.resolve import DependencyMethods
+from relet.store.dependencies.resolve import DependencyMethods, OrderKeyMethods
 from relet.store.flows.recording import write_records
 from relet.store.jobs.adapters import AdapterMethods
 from relet.store.jobs.chunks import ChunkMethods
-from relet.store.jobs.deadlocks import DeadlockMethods
-from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
 from relet.store.jobs.enqueue_routes import Route, choose_route
-from relet.store.jobs.fingerprints import FingerprintMethods
-from relet.store.jobs.inbox import InboxMethods
+from relet.store.jobs.flow_jobs import DeadlockMethods
+from relet.store.jobs.inbox import InboxMethods, OutboxMethods
 from relet.store.jobs.late_jobs import LateJobMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
-from relet.store.jobs.outbox import OutboxMethods
-from relet.store.jobs.recovery import SessionMethods
+from relet.store.jobs.recovery import FingerprintMethods, SessionMethods
 from relet.store.jobs.run_locks import RunLocksMethods
-from relet.store.jobs.turn import write_job_updates, write_settles
+from relet.store.jobs.turn import RelationalEffects, write_job_updates, write_settles
 from relet.store.jobs.unique import needs_resolving
 from relet.store.limits.breakers import BreakerMethods
 from relet.store.limits.pauses import PauseMethods
@@ -42,9 +37,8 @@ from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import HealthMethods
 from relet.store.metrics.outages import OutageMethods
 from relet.store.metrics.run_stats import RunStatsMethods, count_runs
-from relet.store.port.notifier import Notifier
 from relet.store.port.run_locks import RunMark
-from relet.store.port.store import EffectsTransaction, Insights, StoreTransaction
+from relet.store.port.store import EffectsTransaction, Insights, Notifier, StoreTransaction
 from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, Lane, LimitedQueue, TurnResult, WhileWaiting
 from relet.store.relational.access import AccessMethods
 from relet.store.relational.admin import AdminMethods
@@ -55,9 +49,7 @@ from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.leadership import LeadershipMethods
 from relet.store.relational.webhooks import WebhookMethods
 from relet.store.schedules.continuous import ContinuousScheduleMethods
-from relet.store.schedules.due_times import DueTimeMethods
-from relet.store.schedules.moved import MovedRoutineMethods
-from relet.store.schedules.schedules import ScheduleMethods
+from relet.store.schedules.schedules import DueTimeMethods, MovedRoutineMethods, ScheduleMethods
 
 RESOLVE_BATCH_SIZE = 500
 """The maximum number of new jobs whose dependencies one transaction resolves."""

@@ -33,7 +33,7 @@ from relet.rules.webhooks.webhook import (
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.retention import retention_params
-from relet.store.dependencies.notify_events import recorded_notify_url
+from relet.store.dependencies.consequences import recorded_notify_url
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, next_id, page_size

@@ -8,7 +8,8 @@ and a change to the schedule happens entirely before or after the check. Each ha
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -26,11 +27,13 @@ from relet.rules.schedules.firing import (
     initial_progress,
     plan_backfill,
     progress_after_change,
+    progress_after_zone_change,
     progress_from_now,
 )
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
+from relet.runtime.clock import FAR_PAST
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Tx, now_in
+from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.metrics.workers import session_rows
 from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
@@ -40,6 +43,7 @@ from relet.store.port.values import (
     DeclareResult,
     FiringRound,
     ReassignedRoutine,
+    RenamedRuns,
     TriggerAnswer,
 )
 from relet.store.schedules.deployed import DeployedCode
@@ -51,16 +55,18 @@ from relet.store.schedules.firing import (
     fired_by,
     merge_rounds,
     progress_params,
+    restarted_progress,
     take_newly_disabled,
+    unused_due_time,
 )
-from relet.store.schedules.next_check import next_check_at
 from relet.store.schedules.reading import (
+    definition_of,
     encode_seen_successes,
     read_schedule,
     read_schedule_rows,
     read_success_counts,
+    unmet,
 )
-from relet.store.schedules.trials import restarted_progress, unused_due_time
 
 MAX_BACKFILL_RUNS = 1_000
 """The most runs that one backfill call creates."""
@@ -445,3 +451,159 @@ def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None
     if backfilled and progress.missed:
         updated = progress._replace(missed=max(0, progress.missed - backfilled))
         tx.run("schedule_set_progress", **progress_params(row.definition.name, updated))
+
+
+# Correct stored due times after the clock was set back or the rules of a time zone have changed.
+
+
+class DueTimeMethods(StoreMethods):
+    """Store methods that correct the due times of retries and schedules."""
+
+    def correct_retries(self, limit: int) -> int:
+        """Correct the due times of job retries that were scheduled while the system clock was wrongly ahead.
+
+        Handles up to `limit` retries, and returns their number.
+        """
+        if not self._read_rows("retries_ahead_any"):
+            return 0
+        return sum(self._write_batch("retries that are due too late", _correct_retries, limit))
+
+    def correct_schedules(self, after: str, limit: int) -> str | None:
+        """Recompute when schedules are next due, in case the rules of a time zone have changed.
+
+        One call handles `limit` schedules in name order, starting after the name `after`. Returns the `after` for the
+        next call, or None if no schedules are left.
+        """
+        rows = self._read_rows("schedule_upcoming", after=after, limit=limit)
+        for row in rows:
+            self.isolation.run_one(f"schedule {row[0]}", partial(self._correct_schedule, row))
+        return rows[-1][0] if len(rows) == limit else None
+
+    def _correct_schedule(self, row: Row) -> None:
+        name, definition, revision, settled_until, next_at, now = row
+        stored = ScheduleProgress(settled_until, next_at)
+        try:
+            progress = progress_after_zone_change(definition_of(definition), stored, now)
+        # This host cannot compute the schedule's due times. The error is reported when the schedule is due.
+        except UsageError:
+            return
+        if progress != stored:
+            times = {"settled_at": progress.settled_until, "next_at": progress.next_at, "former_at": next_at}
+            self._write_one("schedule_correct", schedule=name, revision=revision, **times)
+
+    def next_admission(self) -> int | None:
+        """Return the next time at which a job that is held back by a named `Limit` may start, or None.
+
+        Such a job is waiting either for the rate limit to allow it, or for a pause to end.
+        """
+        return self._read_rows("next_admission")[0][0]
+
+    def next_start(self) -> int | None:
+        """Return the earliest time at which a delay, a rate limit or a pause that holds back a job ends, if any.
+
+        This reads all scheduled jobs, so it is meant for the test harness and for summaries.
+        """
+        return self._read_rows("next_start")[0][0]
+
+
+def _correct_retries(tx: Tx, selection: Selection) -> int:
+    retries = [
+        {"job_id": job_id, "epoch": epoch, "ahead_us": ahead_us}
+        for job_id, epoch, ahead_us in selection.take(tx.all("retries_ahead", limit=selection.read_limit), "job")
+        # Another transaction may just have changed the job, so that its due time needs no correction.
+        if ahead_us is not None and ahead_us > 0
+    ]
+    tx.many("retry_move_back", retries)
+    tx.many("attempt_move_back", retries)
+    return len(retries)
+
+
+# Find out when the schedules must next be checked for jobs to create, without locking any of them.
+
+
+MAX_DORMANT = 200
+"""If this many schedules are due, they are checked without first asking whether all of them are dormant."""
+
+
+def next_check_at(tx: Tx) -> int | None:
+    """Return the time of the next check, or None if none is needed until something changes."""
+    code = DeployedCode(tx)
+    *times, now, unreported = tx.all("schedule_next", after_at=FAR_PAST)[0]
+    if unreported or any(_finished_waiting(tx, code)):
+        return int(now)
+    # A dormant routine keeps its due time, which must not hide the due times of the others.
+    if any(at is not None and at <= now for at in times) and _only_dormant_are_due(tx, code, now):
+        *times, _, _ = tx.all("schedule_next", after_at=now)[0]
+    return min((int(at) for at in times if at is not None), default=None)
+
+
+def queues_of_due_schedules(tx: Tx, limit: int) -> set[str]:
+    """Return the queues for which a check would now create a job."""
+    code = DeployedCode(tx)
+    queues = {schedule.queue for schedule in _finished_waiting(tx, code)}
+    for (text,) in tx.all("schedule_due_definitions", due_at=now_in(tx), limit=limit):
+        with suppress(UsageError):
+            schedule = definition_of(text)
+            if schedule.queue not in queues and not code.is_dormant(schedule):
+                queues.add(schedule.queue)
+    return queues
+
+
+def _finished_waiting(tx: Tx, code: DeployedCode) -> Iterator[Schedule]:
+    """Yield the due schedules that can fire because the schedules that they depend on have now succeeded."""
+    for text, seen in tx.all("schedule_waiting"):
+        # Ignore a schedule that a newer version of Relet wrote. Workers of that version create its jobs.
+        with suppress(UsageError):
+            waiting = definition_of(text)
+            successes = read_success_counts(tx, waiting.depends_on)
+            if not unmet(waiting, msgspec.json.decode(seen), successes) and not code.is_dormant(waiting):
+                yield waiting
+
+
+def _only_dormant_are_due(tx: Tx, code: DeployedCode, now: int) -> bool:
+    due = tx.all("schedule_due_definitions", due_at=now, limit=MAX_DORMANT)
+    try:
+        return len(due) < MAX_DORMANT and all(code.is_dormant(definition_of(text)) for (text,) in due)
+    except UsageError:  # The check reports the definition that cannot be read.
+        return False
+
+
+# Give the waiting runs of a routine its new task name, after its function has moved to another module.
+#
+# No worker could start a run with the old name, and that run would keep all later runs from starting.
+
+
+class MovedRoutineMethods(StoreMethods):
+    """The store method for routines whose task name has changed."""
+
+    def rename_waiting_runs(self, limit: int) -> RenamedRuns:
+        """Give up to `limit` waiting runs their routine's new task name, if the live workers know only that name."""
+        with self._db.read() as tx:
+            outdated, stranded = _find_outdated_runs(tx)
+        renamed = sum(self._write_batch("runs of moved routines", partial(_rename, stranded), limit)) if stranded else 0
+        return RenamedRuns(renamed, outdated - renamed)
+
+
+def _find_outdated_runs(tx: Tx) -> tuple[int, list[tuple[bytes, str]]]:
+    """Count the runs with an old task name, and list (job id, new name) for those that need the new one to start."""
+    code = DeployedCode(tx)
+    outdated = 0
+    stranded: list[tuple[bytes, str]] = []
+    for job_id, task, queue, definition, is_running in tx.all("firing_before_change"):
+        # Workers of a newer version take care of the routines that only they can read.
+        with suppress(UsageError):
+            new_task = definition_of(definition).task
+            outdated += task != new_task
+            if not is_running and code.knows(new_task, queue) and not code.knows(task, queue):
+                stranded.append((job_id, new_task))
+    return outdated, stranded
+
+
+def _rename(runs: list[tuple[bytes, str]], tx: Tx, selection: Selection) -> int:
+    renamed = 0
+    for job_id, task in selection.take(runs, "job"):
+        # The state row goes first, because its lock keeps the job from being claimed in between.
+        statements = ("rename_waiting", "rename_scheduled", "rename_ready")
+        if any(tx.run(statement, job_id=job_id, task=task) for statement in statements):
+            renamed += tx.run("rename_job", job_id=job_id, task=task)
+    return renamed

@@ -1,4 +1,4 @@
--- Restore the jobs that were cancelled because a dependency failed. See `jobs/dependents.py`.
+-- Restore the jobs that were cancelled because a dependency failed. See `jobs/dead.py`.
 
 -- name: dependents_of
 -- Return the waiting and cancelled jobs that still lack the success of this job or batch. The last column is 1 for a

@@ -1,4 +1,4 @@
--- Carry a flow's place among events into its next round or its rerun. See `flows/cursors.py`.
+-- Carry a flow's place among events into its next round or its rerun. See `flows/rounds.py`.
 
 -- name: mailbox_start
 -- The position just before the first event named `:event` that reaches the flow `f` with the job `j`.

@@ -1,4 +1,4 @@
--- Delete the events that no flow can ask for any more. See `flows/event_retention.py`.
+-- Delete the events that no flow can ask for any more. See `flows/delivery.py`.
 
 -- name: event_any_old
 select 1 from (

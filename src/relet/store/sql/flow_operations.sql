@@ -1,4 +1,4 @@
--- Skip a sleep, and retry a flow from a chosen step. See `flows/skip.py` and `flows/reset.py`.
+-- Skip a sleep, and retry a flow from a chosen step. See `flows/waits.py` and `flows/reset.py`.
 
 -- name: step_skip
 -- Make an open sleep or wait due now. `pending` = 2 wakes the flow, also if it is leaving its worker at this moment.

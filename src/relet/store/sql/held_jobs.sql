@@ -1,4 +1,4 @@
--- The jobs that are due but held back. See `limits/held_jobs.py`.
+-- The jobs that are due but held back. See `limits/queues.py`.
 
 -- name: held_cause
 -- With the next two fragments, this must match the index `waiting_held`. The value is empty for an order key. Otherwise it

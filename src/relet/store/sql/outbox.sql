@@ -1,4 +1,4 @@
--- The store's side of the outbox and the receipts, which are tables of the application. See `jobs/outbox.py`.
+-- The store's side of the outbox and the receipts, which are tables of the application. See `jobs/inbox.py`.
 
 -- name: outbox_token
 -- Record that a row of the outbox is relayed, and return its token unless that has happened before.

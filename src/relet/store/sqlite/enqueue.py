@@ -14,9 +14,9 @@ import msgspec
 
 from relet.job.job import NewBatch, NewJob, encode_options
 from relet.job.unique_conflict import ConflictAction, choose_action
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import run_script
 from relet.store.dependencies import order_keys
-from relet.store.dependencies.order_key_methods import advance
+from relet.store.dependencies.resolve import advance
 from relet.store.jobs.enqueue import check_queues_open, write_batches
 from relet.store.jobs.enqueue_routes import NeedsGeneralRoute
 from relet.store.jobs.unique import holder_of, unique_key_params

@@ -17,8 +17,7 @@ from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.driver import ERRORS, ApswDriver, Driver, SharedDriver, StdlibDriver, has_wal_reset_bug, is_busy
 from relet.store.sqlite.file_identity import WatchedFile, exclusive_creation
 from relet.store.sqlite.library import DEADLOCK_CHECK_AFTER_US, LIBRARIES, LibraryUser
-from relet.store.sqlite.memory import copy_template
-from relet.store.sqlite.migrate import migrate
+from relet.store.sqlite.migrate import copy_template, migrate
 from relet.store.sqlite.notifier import channel_name
 from relet.store.sqlite.store import SqliteStore
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -16,14 +17,12 @@ from relet.errors import StoreUnavailable
 from relet.job.job import FAST_SUCCESS_FLAGS, Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.store.db.db_connection import Tx
-from relet.store.db.script import run_script
+from relet.store.db.db_connection import Tx, run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS, admission_flags_of, admit_successors
 from relet.store.jobs.enqueue_routes import SQLITE_ROUTES, NeedsGeneralRoute, Route
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.turn import delete_claims, fence_of, write_settles
-from relet.store.port.notifier import Notifier
-from relet.store.port.store import Insights
+from relet.store.port.store import Insights, Notifier
 from relet.store.port.values import (
     ClaimRequest,
     Enqueued,
@@ -33,20 +32,22 @@ from relet.store.port.values import (
     TurnResult,
     WhileWaiting,
 )
+from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.store import RelationalStore
 from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.enqueue import write_due_jobs
-from relet.store.sqlite.insights import SqliteInsights
-from relet.store.sqlite.limits import ClaimLimits, record_freed_slots
+from relet.store.sqlite.migrate import intact_version
 from relet.store.sqlite.notifier import SqliteNotifier, notify_workers
 from relet.store.sqlite.turn import (
     MAX_SEPARATE_LANES,
     ONLY_RESUMING,
+    ClaimLimits,
     claim_filters,
     claim_from_lane,
     claim_from_many_lanes,
     claims_from_rows,
     move_to_succeeded,
+    record_freed_slots,
 )
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 
@@ -275,3 +276,42 @@ def sync_webhook_triggers(tx: Tx) -> None:
     active = any(row[7] for row in tx.all("webhook_rows", webhook=""))
     for name in _WEBHOOK_SOURCES:
         tx.all(f"trigger_{'create' if active else 'drop'}_{name}")
+
+
+# Read SQLite's schema version, durability settings and size.
+
+
+_SYNCHRONOUS = ("off", "normal", "full", "extra")
+
+
+class SqliteInsights(RelationalInsights):
+    """The store's read-only queries, extended with facts about SQLite."""
+
+    def __init__(self, db: SqliteDbConnection) -> None:
+        super().__init__(db)
+        self._sqlite = db
+
+    def schema(self) -> tuple[int, int]:
+        with self._sqlite.read() as tx:
+            return intact_version(tx.driver.execute, self._sqlite.url)
+
+    def engine_facts(self) -> dict[str, Any]:
+        """Return `engine`, `version` (of the SQLite library), `durable`, `durability`, `size_bytes` and
+        `has_alembic`.
+        """
+        mode = self._pragma("journal_mode")
+        level = int(self._pragma("synchronous"))
+        in_memory = mode == "memory"
+        with self._sqlite.read() as tx:
+            has_alembic = tx.all("catalog_has_alembic")[0][0]
+        return {
+            "engine": "sqlite",
+            "version": ".".join(map(str, self._sqlite.driver.library)),
+            "durable": level >= _SYNCHRONOUS.index("full") and not in_memory,
+            "durability": "in memory" if in_memory else f"journal_mode = {mode}, synchronous = {_SYNCHRONOUS[level]}",
+            "size_bytes": int(self._pragma("page_count")) * int(self._pragma("page_size")),
+            "has_alembic": bool(has_alembic),
+        }
+
+    def _pragma(self, name: str) -> Any:
+        return self._sqlite.driver.execute(f"pragma {name}")[0][0]

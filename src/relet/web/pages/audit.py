@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.ranges import in_range, with_range
+from relet.web.pages.page import Page, PageData, PageRequest, in_range, with_range
 
 PAGE_SIZE = 50
 FILTER_NAMES = ("who", "act", "subject", "before")

@@ -9,8 +9,7 @@ from msgspec.structs import asdict
 from relet.operations.batches import BatchPage, MemberPage, ShownBatch
 from relet.records.jobs import BatchInfo, JobInfo
 from relet.web.pages.job_notes import job_notes
-from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.ranges import in_range, with_range
+from relet.web.pages.page import Page, PageData, PageRequest, in_range, with_range
 from relet.web.pages.timeline import job_row, timeline
 
 PAGE_SIZE = 50

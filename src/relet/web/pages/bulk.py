@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from relet.operations.bulk_actions import BulkJobPage
 from relet.records.admin import BulkAction
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.pages.job_notes import job_notes
 from relet.web.pages.page import Page, PageData, PageRequest

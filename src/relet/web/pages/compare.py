@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from relet.operations.jobs import ShownJob
 from relet.records.formatting import to_epoch_us
-from relet.records.output import compact, to_output
+from relet.records.record import compact, to_output
 from relet.web.filters import between
 from relet.web.pages.page import Page, PageData, PageRequest
 

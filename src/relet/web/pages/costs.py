@@ -9,15 +9,12 @@ from typing import NamedTuple
 
 from relet.records.costs import BudgetInfo, Cost
 from relet.records.formatting import to_epoch_us
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.costs.costs import is_money, money_text
 from relet.runtime.clock import DAY
 from relet.web.filters import total_text
-from relet.web.pages.bar_charts import Chart, Series, chart
-from relet.web.pages.charts import round_ticks
-from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.ranges import RANGES, Range
+from relet.web.pages.charts import Chart, Series, chart, round_ticks
+from relet.web.pages.page import RANGES, Page, PageData, PageRequest, Range
 
 PERIODS = {
     "24h": RANGES["24h"],

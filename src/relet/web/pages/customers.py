@@ -7,8 +7,7 @@ from msgspec.structs import asdict
 from relet.operations.customers import MAX_COUNTED, CustomerList
 from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT, checked_field
 from relet.store.port.page import MAX_PAGE_SIZE
-from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.ranges import range_of
+from relet.web.pages.page import Page, PageData, PageRequest, range_of
 
 PAGE_SIZE = 50
 

@@ -11,15 +11,14 @@ from uuid import UUID
 
 import msgspec
 
+from relet.formats.moment import with_time_zone
 from relet.formats.redact import redact
-from relet.formats.typed_time import with_time_zone
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
 from relet.operations.matching import error_contains
 from relet.records.dead import CauseInfo
 from relet.records.formatting import parse_past_time
-from relet.records.output import RedactedText
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText
 from relet.rules.limits.customer import CUSTOMER, field_values
 from relet.rules.monitoring.cause import cause_key
 from relet.web.pages.page import Page, PageData, PageRequest

@@ -19,14 +19,12 @@ from relet.records.admin import CustomerInfo, TaskStats
 from relet.records.costs import Cost
 from relet.records.dead import DeadJob
 from relet.records.jobs import JobInfo
-from relet.records.output import compact, to_output
-from relet.records.record import Record
+from relet.records.record import Record, compact, to_output
 from relet.runtime.clock import SECOND
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.pages import audit, costs, customers, dead, jobs
 from relet.web.pages.layout import Layout, query_of
-from relet.web.pages.page import PageRequest
-from relet.web.pages.ranges import in_range, range_of
+from relet.web.pages.page import PageRequest, in_range, range_of
 from relet.web.problem import HttpProblem
 
 MAX_ROWS = 10_000

@@ -20,15 +20,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.errors import ReletError
+from relet.formats.cron import zone_of
 from relet.formats.duration import exact_us
-from relet.formats.localtime import zone_of
-from relet.formats.typed_time import is_now, with_time_zone
+from relet.formats.moment import is_now, with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.access import FOREVER
-from relet.operations.operation import AnyOperation, Input
-from relet.operations.partial_update import NONE
+from relet.operations.operation import NONE, AnyOperation, Input, protection_lifted
 from relet.operations.perform import check_permission, convert_input
-from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
@@ -36,17 +34,14 @@ from relet.records.formatting import plural, time_ahead
 from relet.web.api import list_field_names
 from relet.web.auth import CSRF_FIELD
 from relet.web.pages.edited_arguments import argument_changes, parse_json_object
-from relet.web.pages.event_form import parse_event_value
-from relet.web.pages.flows import earlier_answer
+from relet.web.pages.flows import earlier_answer, parse_event_value
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.page import ROOT, PageRequest
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.results import confirm_label, new_value, past_tense, result_message
-from relet.web.pages.undo import UndoForm, undo_of
+from relet.web.pages.results import UndoForm, confirm_label, new_value, past_tense, result_message, undo_of
 from relet.web.perform import perform
 from relet.web.problem import HttpProblem, problem_of
-from relet.web.refusal import NO_REFUSAL, Refusal
-from relet.web.render import zone_name
+from relet.web.render import NO_REFUSAL, Refusal, zone_name
 
 NEEDS_CONFIRMATION = frozenset(
     ("jobs.cancel", "jobs.delete", "dead.delete", "workers.drain", "workers.stop", "queues.drain", "queues.unlimit")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from collections.abc import Callable
 from datetime import datetime
 from decimal import Decimal
 from shlex import quote
@@ -12,27 +13,40 @@ from urllib.parse import quote as quote_url
 from uuid import UUID
 
 from msgspec.structs import asdict
+from starlette.requests import Request
+from starlette.responses import Response
 
 from relet.errors import NotFound
-from relet.job.job import options_of
+from relet.formats.hidden_argument import visible_arguments
+from relet.formats.ids import ID_DIGITS, ShortId, id_text
+from relet.formats.redact import redact, redact_json
+from relet.job.job import decode_trace, options_of
 from relet.job.state import State
-from relet.job.trace import decode_trace
-from relet.operations.chord_summary import summarize_failed_chord
 from relet.operations.jobs import ShownJob
+from relet.operations.perform import check_permission
+from relet.operations.registry import BY_NAME
+from relet.operations.related_jobs import members_of, summarize_failed_chord
 from relet.operations.retries import count_cancelled
+from relet.operations.selection import require_job
+from relet.operations.short_ids import find_by_external_id, find_jobs
+from relet.operations.visitor import Visitor
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
-from relet.records.output import RedactedText, to_output
-from relet.records.record import Record
+from relet.records.record import Record, RedactedText, compact, to_output
 from relet.rules.costs.costs import spent_text
 from relet.rules.monitoring.cause import cause_key
+from relet.rules.monitoring.search import parse_search
+from relet.runtime.clock import SECOND
 from relet.web.filters import is_step_failure, line, seconds
 from relet.web.pages.edited_arguments import editable_text
 from relet.web.pages.flows import flow_variables, load_steps_panel
-from relet.web.pages.job_notes import JobNote, job_notes
-from relet.web.pages.leases import LeaseStatus, lease_statuses
-from relet.web.pages.logs import join_streamed
-from relet.web.pages.page import Page, PageData, PageRequest
+from relet.web.pages.job_notes import JobNote, LeaseStatus, job_notes, join_streamed, lease_statuses
+from relet.web.pages.layout import Layout, may, redirect_with_flash
+from relet.web.pages.page import ROOT, Page, PageData, PageRequest
 from relet.web.pages.timeline import related_job_rows, timeline
+from relet.web.paths import decode_path_params
+
+# The page of one job: its state and the reason for it, its history, arguments, result and log.
+
 
 INLINE_STACKS = 3
 """The number of attempts whose stack traces are included in the page. The others are behind a link."""
@@ -265,3 +279,97 @@ PAGES = (
         live=("facts", "saved", "history", "logs", "attempts"),
     ),
 )
+
+
+# Redirect to a job's page when a search or a URL contains the job's full or shortened id.
+
+
+TIME_LIMIT_US = 3 * SECOND
+
+
+async def redirect_to_job(layout: Layout, page: Page, request: Request, visitor: Visitor) -> Response | None:
+    """Return a redirect to the job that the request names, or None unless it names exactly one."""
+    short = _named_id(page, request)
+    text = _typed_text(page, request)
+    if not text or not (may(visitor, "jobs.list") and may(visitor, "jobs.show")):
+        return None
+
+    def find(page_request: PageRequest) -> list[bytes]:
+        clock = page_request.call.app.clock
+        deadline = clock.steady() + TIME_LIMIT_US
+        insights = page_request.call.store.insights
+        if external := find_by_external_id(insights, text):
+            return [job_id for job_id in external if id_text(job_id) != text]
+        if text.isprintable() and (members := members_of(insights, text, 1)):  # Its timeline shows the others.
+            return [job_id for job_id in members if id_text(job_id) != text and insights.job(job_id)]
+        return find_jobs(page_request.call.store, short, lambda: clock.steady() < deadline) if short else []
+
+    found = await layout.read(visitor, find)
+    return redirect_with_flash(request, f"{ROOT}/jobs/{id_text(found[0])}") if len(found) == 1 else None
+
+
+def _typed_text(page: Page, request: Request) -> str:
+    if page.name == "job":
+        return request.path_params["id"]
+    return request.query_params.get("q", "").strip() if page.name == "jobs" else ""
+
+
+def _named_id(page: Page, request: Request) -> ShortId | None:
+    if page.name == "job":
+        short = ShortId.parse(request.path_params["id"])
+        return short if short and len(short.digits) < ID_DIGITS else None
+    if page.name != "jobs":
+        return None
+    # Ignore all search terms except job ids, because users often paste an id without clearing the search bar.
+    clauses = [clause for clause in parse_search(request.query_params.get("q", "")) if clause[0].job_id]
+    terms = [term for clause in clauses for term in clause]
+    return terms[0].job_id if len(terms) == 1 and not terms[0].excluded else None
+
+
+# Serve the full text of arguments, results, values and stack traces that are too long for a page, without secrets.
+
+
+TextLoader = Callable[[PageRequest], str]
+
+
+async def serve_text(layout: Layout, source: tuple[str, TextLoader], request: Request, visitor: Visitor) -> Response:
+    """Check the user's permission and return the text as a plain-text response."""
+    required_operation, load = source
+    check_permission(BY_NAME[required_operation], visitor)
+    text = await layout.read(visitor, load, dict(request.query_params), decode_path_params(request.path_params))
+    return Response(text, media_type="text/plain; charset=utf-8")
+
+
+def arguments(request: PageRequest) -> str:
+    """Return the complete arguments of a job."""
+    return redact_json(visible_arguments(require_job(request.call.store, request.path_params["id"]).args))
+
+
+def result(request: PageRequest) -> str:
+    """Return the complete result of a job."""
+    stored = require_job(request.call.store, request.path_params["id"]).result
+    return "" if stored is None else redact_json(stored)
+
+
+def value(request: PageRequest) -> str:
+    """Return the whole of a value that a flow has published."""
+    published = request.read("jobs.read", id=request.path_params["id"], name=request.path_params["name"])
+    return compact(to_output(published)["value"])
+
+
+def stack(request: PageRequest) -> str:
+    """Return the error and stack trace of one attempt."""
+    job = require_job(request.call.store, request.path_params["id"])
+    for attempt in request.call.store.insights.attempts(job.id):
+        if str(attempt.epoch) == request.path_params["claim"]:
+            return redact(f"{attempt.error}\n\n{attempt.stack}")
+    raise NotFound(f"Attempt {request.path_params['claim']} of this job does not exist or has not finished.")
+
+
+TEXTS: tuple[tuple[str, tuple[str, TextLoader]], ...] = (
+    ("/jobs/{id}/args", ("jobs.show", arguments)),
+    ("/jobs/{id}/result", ("jobs.show", result)),
+    ("/jobs/{id}/values/{name}", ("jobs.read", value)),
+    ("/jobs/{id}/attempts/{claim}", ("jobs.show", stack)),
+)
+"""The routes for the full texts, each as (URL path, (name of the required permission, function that loads it))."""

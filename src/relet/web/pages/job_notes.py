@@ -1,20 +1,27 @@
-"""The words that pages show beside a job's state.
-
-A badge always has the name of the state, as the search and the API know it. A note says why the job is in that state.
-"""
+"""The words that pages show for a job's state, its lease and its log."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import TypedDict
+from uuid import UUID
+
+from msgspec.structs import replace
 
 from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow
-from relet.records.formatting import plural
-from relet.records.jobs import JobInfo
-from relet.records.output import RedactedText
-from relet.records.record import Record
-from relet.web.pages.page import PageRequest
+from relet.records.formatting import plural, to_epoch_us
+from relet.records.jobs import JobInfo, LogEntry
+from relet.records.record import Record, RedactedText
+from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.runtime.clock import SECOND
+from relet.web.pages.page import PageData, PageRequest
+
+# The words that pages show beside a job's state.
+#
+# A badge always has the name of the state, as the search and the API know it. A note says why the job is in that state.
 
 
 class JobNote(Record, frozen=True):
@@ -59,3 +66,74 @@ def _what_flow_waits_for(open_steps: Sequence[StepRow]) -> str:
     if children := sum(step.kind is StepKind.RUN for step in open_steps):
         return f"waits for {plural(children, 'child job')}"
     return "sleeps"
+
+
+# The status of running jobs' leases. Pages show it in words, because a bar would look like the job's progress.
+
+
+MISSED_BELOW = 0.5
+"""If less than this fraction of a lease is left, the dashboard shows that the worker has missed a renewal.
+
+A healthy worker renews its lease while at least two thirds of it are left.
+"""
+
+
+class LeaseStatus(TypedDict):
+    """The status of one running job's lease."""
+
+    lease: LeaseInfo
+    renewed_seconds: float
+    """The time since the last renewal."""
+    left_seconds: float
+    """The time until another worker may take over the job."""
+    missed: bool
+    """Whether a renewal is overdue or the lease has lapsed."""
+
+
+def lease_statuses(leases: Sequence[LeaseInfo], workers: Sequence[WorkerInfo], now: int) -> list[LeaseStatus]:
+    """Return the status of each lease at `now`."""
+    lengths: dict[UUID | None, float] = {worker.id: worker.lease_seconds for worker in workers}
+    return [_status(lease, lengths.get(lease.session, 0.0), now) for lease in leases]
+
+
+def _status(lease: LeaseInfo, length: float, now: int) -> LeaseStatus:
+    """Return the status of one lease. `length` is its full duration in seconds, or 0 if its worker is gone."""
+    left = 0.0 if lease.expired else max(0.0, (to_epoch_us(lease.locked_until) - now) / SECOND)
+    missed = not length or left / length < MISSED_BELOW
+    return LeaseStatus(lease=lease, renewed_seconds=max(0.0, length - left), left_seconds=left, missed=missed)
+
+
+def leased_jobs(request: PageRequest, leases: Sequence[LeaseInfo]) -> PageData:
+    """Load the leased jobs by id, so that the page can show their arguments."""
+    rows = (request.call.store.insights.job(lease.job_id.bytes) for lease in leases if request.may("jobs.list"))
+    jobs = [JobInfo.of(row) for row in rows if row]
+    return {"running": {str(job.id): job for job in jobs}, "notes": job_notes(request, jobs)}
+
+
+# Prepare a job's log for display.
+
+
+STREAMED_FIELD = "text"
+"""The field in which a task logs each piece of its output, as in `ctx.log("output", text=piece)`."""
+
+
+def join_streamed(entries: Iterable[LogEntry]) -> list[LogEntry]:
+    """Join consecutive log lines that differ only in their piece of streamed text."""
+    joined: list[LogEntry] = []
+    for stream, group in groupby(entries, key=_stream_of):
+        lines = list(group)
+        if stream is None or len(lines) == 1:
+            joined += lines
+        else:
+            text = "".join(line.fields[STREAMED_FIELD] for line in lines)
+            joined.append(replace(lines[0], message=f"{lines[0].message}: {text}", fields=_other_fields(lines[0])))
+    return joined
+
+
+def _stream_of(entry: LogEntry) -> object:
+    is_piece = isinstance(entry.fields.get(STREAMED_FIELD), str)
+    return (entry.claim, entry.level, entry.message, _other_fields(entry)) if is_piece else None
+
+
+def _other_fields(entry: LogEntry) -> dict[str, object]:
+    return {name: value for name, value in entry.fields.items() if name != STREAMED_FIELD}

@@ -3,23 +3,38 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from inspect import Signature
 from typing import Any, TypedDict
 
 from msgspec.structs import asdict, replace
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
 
 from relet.errors import UsageError
-from relet.formats.redact import redact_signature
+from relet.formats.redact import is_secret_name, redact, redact_signature
 from relet.job.state import ENDED, State
+from relet.operations import jobs
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
-from relet.operations.perform import InvalidInput
-from relet.operations.stored_names import stored_names
+from relet.operations.perform import InvalidInput, check_permission, stored_names
+from relet.operations.visitor import Visitor
 from relet.records.admin import SavedView
-from relet.rules.monitoring.search import FIELDS, format_search, format_view, parse_view, quoted
+from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT
+from relet.rules.monitoring.search import (
+    DURATION_FIELDS,
+    FIELDS,
+    FLAG_FIELDS,
+    TIME_FIELDS,
+    format_search,
+    format_view,
+    parse_view,
+    quoted,
+)
+from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.filters import CAP
 from relet.web.pages.job_notes import job_notes
-from relet.web.pages.layout import count_unresolved
+from relet.web.pages.layout import Layout, count_unresolved, query_of
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.query_bar import PageQuery, hints
 
@@ -190,3 +205,44 @@ PAGES = (
         live=("rows",),
     ),
 )
+
+
+# Provide field names and values for the search bar's autocompletion in `static/search.js`.
+
+
+_FIXED_VALUES: dict[str, tuple[str, ...]] = {
+    "state": tuple(state.value for state in State),
+    **dict.fromkeys(TIME_FIELDS, ("15m", "1h", "24h", "7d", "today", "yesterday")),
+    **dict.fromkeys(DURATION_FIELDS, ("1s", "10s", "1m", "10m")),
+    **dict.fromkeys(FLAG_FIELDS, ("true", "false")),
+}
+
+
+async def serve_completions(layout: Layout, request: Request, visitor: Visitor) -> Response:
+    """Return, as a JSON list, the values of the field in `?field=`, or the names of all fields if none is given."""
+    check_permission(jobs.ls, visitor)
+    return JSONResponse(await layout.read(visitor, completions, query_of(request)))
+
+
+def completions(request: PageRequest) -> list[str]:
+    """Return field names or values as they are written in a search. Secrets are left out."""
+    if field := request.param("field"):
+        return [quoted(value) for value in _values(request, field) if redact(value) == value]
+    return [f"{name}:" for name in (*FIELDS, *_argument_fields(request))]
+
+
+def _argument_fields(request: PageRequest) -> list[str]:
+    tasks = request.call.app.tasks.values() if request.may("tasks.list") else ()
+    return sorted(
+        {ARGS + name for task in tasks for name in task._codec.signature.parameters if not is_secret_name(name)}
+    )
+
+
+def _values(request: PageRequest, field: str) -> Iterable[str]:
+    if field in ("queue", "task"):
+        return sorted(known_names(request)[field])
+    if field == "worker" and request.may("workers.list"):
+        return sorted({worker.name for worker in request.read("workers.list").workers})
+    if field in (CUSTOMER, TENANT, *_argument_fields(request)) and request.may("customers.list"):
+        return [row.value for row in request.read("customers.list", field=field, limit=MAX_PAGE_SIZE).customers]
+    return _FIXED_VALUES.get(field, ())

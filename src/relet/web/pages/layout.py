@@ -27,12 +27,11 @@ from relet.web.auth import COOKIE, Auth
 from relet.web.filters import CAP, store_name
 from relet.web.login import redirect_to_sign_in
 from relet.web.pages.page import GROUPS, ROOT, Page, PageData, PageRequest
-from relet.web.pages.undo import UndoForm, is_undo_operation
+from relet.web.pages.results import UndoForm, is_undo_operation
 from relet.web.paths import cookie_path, decode_path_params
 from relet.web.perform import advance_bulk
 from relet.web.problem import HttpProblem, problem_of
-from relet.web.refusal import Refusal
-from relet.web.render import display_preferences, render_response, zone_name
+from relet.web.render import Refusal, display_preferences, render_response, zone_name
 from relet.web.request_pool import RequestPool
 
 FLASH_COOKIE = "relet_flash"

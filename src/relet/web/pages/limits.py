@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import problems_panel
 

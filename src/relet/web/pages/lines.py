@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relet.errors import NotFound
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.web.pages.page import Page, PageData, PageRequest
 
 

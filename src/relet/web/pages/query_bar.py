@@ -7,10 +7,10 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from relet.formats.moment import with_time_zone
 from relet.formats.suggest import nearest
-from relet.formats.typed_time import with_time_zone
 from relet.job.state import STATE_SYNONYMS, State
-from relet.records.output import compact
+from relet.records.record import compact
 from relet.rules.limits.customer import ARGS
 from relet.rules.monitoring.search import (
     FIELDS,

@@ -10,18 +10,16 @@ from typing import NamedTuple
 from relet.errors import StoreError
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
-from relet.records.worker_advice import WorkerAdvice
-from relet.records.workers import WorkerInfo
+from relet.records.workers import WorkerAdvice, WorkerInfo
 from relet.rules.limits.breaker import queue_breaker
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
 from relet.web.pages.job_notes import job_notes
-from relet.web.pages.page import Page, PageData, PageRequest
+from relet.web.pages.page import Page, PageData, PageRequest, range_of
 from relet.web.pages.problems import problems_panel
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.ranges import range_of
 from relet.web.pages.stats import run_charts
 
 MAX_JOBS = 15

@@ -11,7 +11,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from relet.errors import UsageError
-from relet.formats.localtime import zone_of
+from relet.formats.cron import zone_of
 from relet.operations.visitor import Visitor
 from relet.web import assets
 from relet.web.auth import Auth
@@ -26,7 +26,6 @@ from relet.web.pages import (
     dead,
     exports,
     flows,
-    full_text,
     health,
     job,
     jobs,
@@ -42,16 +41,15 @@ from relet.web.pages import (
     workers,
 )
 from relet.web.pages.forms import FormHandler
-from relet.web.pages.job_lookup import redirect_to_job
+from relet.web.pages.job import redirect_to_job
+from relet.web.pages.jobs import serve_completions
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
-from relet.web.pages.query_completion import serve_completions
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem, problem_of
-from relet.web.refusal import Refusal
-from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE
+from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE, Refusal
 from relet.web.request_pool import RequestPool
 
 PREFERENCE_COOKIE_S = 365 * 24 * 60 * 60
@@ -100,10 +98,7 @@ def routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[Route]:
         Route(f"{ROOT}/looks", partial(save_preferences, layout), methods=["POST"]),
         Route(f"{ROOT}/events", LiveUpdates(layout, probes).answer),
         Route(f"{ROOT}/do/{{name}}", layout.handler(FormHandler(layout).answer), methods=["POST"]),
-        *(
-            Route(f"{ROOT}{path}", layout.handler(partial(full_text.serve_text, layout, text)))
-            for path, text in full_text.TEXTS
-        ),
+        *(Route(f"{ROOT}{path}", layout.handler(partial(job.serve_text, layout, text))) for path, text in job.TEXTS),
         Route(f"{ROOT}/dead/export", layout.handler(partial(exports.export_dead_letters, layout))),
         Route(f"{ROOT}/export/{{name}}.csv", layout.handler(partial(exports.export_csv, layout))),
         *(Route(ROOT + page.path, layout.handler(partial(_show_page, layout, page))) for page in ALL_PAGES),

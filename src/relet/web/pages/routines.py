@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from relet.operations.schedules import FiringPage, ScheduleList
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.records.schedules import FiringInfo, RoutineStatus
 from relet.web.pages.page import Page, PageData, PageRequest
 

@@ -12,10 +12,9 @@ from relet.rules.monitoring.run_stats import RunCounters, RunResult
 from relet.runtime.clock import MINUTE, MS, SECOND
 from relet.store.port.store import Store
 from relet.web.filters import estimate
-from relet.web.pages.bar_charts import Chart, Series, chart, x_position
-from relet.web.pages.charts import Spark, round_ticks, spark, ticks_with_spacing
+from relet.web.pages.charts import Chart, Series, Spark, chart, round_ticks, spark, ticks_with_spacing, x_position
+from relet.web.pages.page import Range
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.ranges import Range
 
 MINUTES = 60
 RECENT_MINUTES = 5

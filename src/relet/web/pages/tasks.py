@@ -4,8 +4,7 @@ or for all.
 
 from __future__ import annotations
 
-from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.ranges import range_of
+from relet.web.pages.page import Page, PageData, PageRequest, range_of
 from relet.web.pages.stats import run_charts
 
 

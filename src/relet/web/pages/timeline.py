@@ -13,7 +13,7 @@ from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations.related_jobs import external_ids_of, members_of
 from relet.records.jobs import JobInfo
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.runtime.clock import MS
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Insights

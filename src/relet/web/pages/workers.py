@@ -6,9 +6,8 @@ from collections import Counter
 from itertools import groupby
 
 from relet.errors import NotFound
-from relet.records.worker_advice import WorkerAdvice
-from relet.records.workers import LeaseInfo, WorkerInfo
-from relet.web.pages.leases import lease_statuses, leased_jobs
+from relet.records.workers import LeaseInfo, WorkerAdvice, WorkerInfo
+from relet.web.pages.job_notes import lease_statuses, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.problems import problems_panel
 

@@ -22,7 +22,7 @@ from relet.job.chunk import ChunkKey, chunk_key
 from relet.job.job import Claim, ClaimKey, Flag, options_of
 from relet.job.settlement import Settle
 from relet.job.state import State
-from relet.rules.limits.keyed_limits import GateKey
+from relet.rules.limits.limits import GateKey
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, SECOND
 from relet.store.port.values import ClaimRequest, TurnResult
 from relet.work.claiming.actions import (

@@ -42,6 +42,7 @@ from relet.store.port.values import ClaimRequest, Notification, ProbeClaim, Turn
 from relet.work.claiming.actions import (
     Action,
     AuxiliaryCall,
+    Bisection,
     CheckPauses,
     ClaimAwaited,
     CountCall,
@@ -59,15 +60,13 @@ from relet.work.claiming.actions import (
     sort_by_answer,
 )
 from relet.work.claiming.ahead import ClaimsAhead
-from relet.work.claiming.bisection import Bisection
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, WorkerBreakers
 from relet.work.claiming.chunks import Chunks
 from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.lanes import MAX_LANES, LanePlan, Lanes, Pair
-from relet.work.claiming.poll_timer import PollTimer
 from relet.work.claiming.queue_limits import WorkerLimits
-from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US, SettleTimer
 from relet.work.claiming.slot_lending import SlotLending
+from relet.work.claiming.timers import LINGER_US, MAX_SETTLE_DELAY_US, PollTimer, SettleTimer
 from relet.work.claiming.unconfirmed import UnconfirmedClaims
 from relet.work.claiming.update_buffer import MAX_UPDATE_DELAY_US, NO_UPDATES, UpdateBuffer
 

@@ -16,13 +16,13 @@ from relet.job.error_matching import is_read_only
 from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django, ignore_open_blocks
 
 if TYPE_CHECKING:
-    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
+    from relet.work.cleanup.sqlalchemy import SessionTracker
 
 _NO_SESSIONS = nullcontext()
 _SESSION_CLEANUP = Integration(
     "roll back the SQLAlchemy sessions that a job leaves open",
     requires="SQLAlchemy 1.4 or newer",
-    uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy_sessions:SessionTracker"),
+    uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy:SessionTracker"),
 )
 _SESSION_WRITES = Integration(
     "refuse a checkpoint inside the transaction of a SQLAlchemy session",
@@ -92,7 +92,7 @@ def close_thread_connections() -> None:
 def protect_async_engines() -> None:
     """Keep the loops of `TaskThread`s from sharing SQLAlchemy's connections, if that library is loaded."""
     if has_sqlalchemy() and _SESSION_CLEANUP.fits():
-        from relet.work.cleanup.sqlalchemy_pools import separate_pools
+        from relet.work.cleanup.sqlalchemy import separate_pools
 
         separate_pools()
 
@@ -104,7 +104,7 @@ def session_cleanup() -> SessionTracker | nullcontext[None]:
     """
     if not (has_sqlalchemy() and _SESSION_CLEANUP.fits()):
         return _NO_SESSIONS
-    from relet.work.cleanup.sqlalchemy_sessions import SessionTracker
+    from relet.work.cleanup.sqlalchemy import SessionTracker
 
     protect_async_engines()  # The application may have imported SQLAlchemy after the worker's start.
     return SessionTracker()
@@ -135,7 +135,7 @@ def has_uncommitted_session() -> bool:
 def _tracker_of_writes() -> SessionTracker | None:
     if not (has_sqlalchemy() and _SESSION_WRITES.fits()):
         return None
-    from relet.work.cleanup.sqlalchemy_sessions import current_tracker
+    from relet.work.cleanup.sqlalchemy import current_tracker
 
     return current_tracker()
 

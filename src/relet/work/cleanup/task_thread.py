@@ -11,4 +11,4 @@ class TaskThread(Thread):
     """Marks a thread whose event loop, if it has one, must share no SQLAlchemy connection with another loop."""
 
     pools: Any = None
-    """Keeps the `LoopPools` of that loop alive (see `sqlalchemy_pools.py`)."""
+    """Keeps the `LoopPools` of that loop alive (see `sqlalchemy.py`)."""

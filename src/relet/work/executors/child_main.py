@@ -62,9 +62,8 @@ from relet.work.runs.effect_connections import EffectConnections
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import disown, exit_if_forked
 from relet.work.runs.lifespans import Lifespans
-from relet.work.runs.outcomes import failure
 from relet.work.runs.pace import Pace
-from relet.work.runs.run import NullExecutor, Run, RunStop
+from relet.work.runs.run import NullExecutor, Run, RunStop, failure
 from relet.work.system.fork_safety import ParentOnlySignal, at_fork, flush_output, redirect_to_null
 from relet.work.system.framing import FrameDecoder, frame, read
 from relet.work.system.task_lookup import MainModule, adapter_of_task, find_task, prepare_adapter

@@ -19,7 +19,7 @@ from relet.app.tasks.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.job.outcome import Outcome
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.runtime.threads import Thread, ThreadPoolExecutor
-from relet.store.connections.blocking_calls import run_in_own_thread
+from relet.store.connections.caller import run_in_own_thread
 from relet.store.connections.current import RUNNING
 from relet.work.cleanup.task_thread import TaskThread
 from relet.work.runs.continuous import run_passes_on_loop

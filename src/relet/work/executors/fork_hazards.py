@@ -1,4 +1,4 @@
-"""Detect whether importing a module makes a process unsafe to fork, for example by starting a thread."""
+"""Detect whether a process is unsafe to fork, and prepare an imported application for forking."""
 
 from __future__ import annotations
 
@@ -12,15 +12,22 @@ import stat
 import sys
 import tempfile
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from io import FileIO
 from logging import FileHandler
 from pathlib import Path
+from typing import Any
 
 from relet.introspection.heap import live_instances
 from relet.runtime.clock import MS, pause
+from relet.store.external_tx.django import close_connections, has_django
 from relet.work.cleanup.process_state import TIMERS
 from relet.work.executors.guard import children
+
+# Detect whether importing a module makes a process unsafe to fork, for example by starting a thread.
+
 
 SEEDED_LIBRARIES = ("numpy.random", "torch")
 """Libraries whose random number generators are not reseeded after a fork.
@@ -134,3 +141,48 @@ def _unshareable_descriptors() -> set[int]:
 def _numbers_in(directory: str) -> set[int]:
     """Return the numbered entries of a directory in `/proc`, without the descriptor that was opened to list it."""
     return {int(entry.name) for entry in list(Path(directory).iterdir()) if os.path.lexists(entry)}
+
+
+# Prepare an imported application for `fork_children`, so that children share no connection and no random numbers.
+
+
+Seeder = Callable[[], object]
+
+POOLS = (
+    ("relet.app.app", "App", "close"),
+    ("sqlalchemy.pool", "QueuePool", "dispose"),
+    ("redis", "ConnectionPool", "disconnect"),
+    ("urllib3", "PoolManager", "clear"),
+)
+"""The module, class and closing method of each kind of object that reconnects when it is used again."""
+
+
+def close_pooled_connections() -> None:
+    """Close the connections that the import has opened, where each child can open its own on demand."""
+    close_connections()
+    if has_django():
+        for connection in sys.modules["django.db"].connections.all():
+            if hasattr(connection, "close_pool"):
+                connection.close_pool()
+    for module, name, method in POOLS:
+        for pool in _instances(module, name):
+            getattr(pool, method)()
+
+
+def random_seeders() -> list[Seeder]:
+    """Return functions that give this process's random number generators new seeds. Each child calls them."""
+    return [
+        *(generator.seed for generator in _instances("random", "Random")),
+        *(partial(_seed_numpy, generator) for generator in _instances("numpy.random", "BitGenerator")),
+        *(sys.modules[name].seed for name in SEEDED_LIBRARIES if name in sys.modules),
+    ]
+
+
+def _seed_numpy(generator: Any) -> None:
+    generator.state = generator.__class__().state
+
+
+def _instances(module: str, name: str) -> list[Any]:
+    """Return the instances of a class, without importing its module."""
+    kind: type[Any] | None = getattr(sys.modules.get(module), name, None)
+    return [] if kind is None else live_instances(kind)

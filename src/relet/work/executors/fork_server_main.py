@@ -25,8 +25,13 @@ from relet.logs.output import print_at_once
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer
 from relet.work.executors.child_protocol import Preload, Preloaded
-from relet.work.executors.fork_hazards import process_resources, unshareable_resources
-from relet.work.executors.fork_preparation import Seeder, close_pooled_connections, random_seeders
+from relet.work.executors.fork_hazards import (
+    Seeder,
+    close_pooled_connections,
+    process_resources,
+    random_seeders,
+    unshareable_resources,
+)
 from relet.work.executors.log_relay import RelayHandler
 from relet.work.system.fork_safety import flush_output
 from relet.work.system.framing import frame

@@ -9,7 +9,7 @@ from __future__ import annotations
 import select
 import signal
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from logging import root as root_logger
 from typing import TYPE_CHECKING
@@ -45,7 +45,6 @@ from relet.work.executors.child_protocol import (
 )
 from relet.work.executors.fork_servers import ForkServers
 from relet.work.executors.log_relay import relay
-from relet.work.executors.warm_child import WarmChild, child_to_keep
 from relet.work.runs.run import Run
 from relet.work.system.fork_safety import at_fork, redirect_to_null
 from relet.work.system.task_lookup import adapter_of_task, import_location
@@ -479,3 +478,45 @@ def _not_importable(run: Run) -> Outcome:
         error=f"{name} cannot run in a process of its own: declare it at the top level of a module that can be imported",
         retryable=False,
     )
+
+
+# Decide which child process an idle worker keeps, and when it starts one ahead of the next job.
+
+
+class WarmChild:
+    """Remembers what the latest jobs needed, so that the pool can replace its last child.
+
+    Each child that has proved to work allows one replacement. An import that fails or crashes is therefore not repeated
+    until the next job arrives.
+    """
+
+    def __init__(self) -> None:
+        self._bounds: ChildBounds | None = None
+        self._tasks: dict[ChildBounds, dict[str, TaskAddress]] = {}
+        """For each set of limits, one task of each module that has run with them."""
+
+    def record_job(self, bounds: ChildBounds, task: TaskAddress) -> None:
+        """Record that a child with these limits has imported this task and started its job."""
+        if bounds.reusable:
+            self._tasks.setdefault(bounds, {})[task.module] = task
+            self.allow_replacement(bounds)
+
+    def allow_replacement(self, bounds: ChildBounds) -> None:
+        self._bounds = bounds
+
+    def is_missing(self, children: Iterable[ChildProcess]) -> bool:
+        """Return whether to start a child, because none of these can run another job, now or after its current one."""
+        return self._bounds is not None and not any(
+            child.bounds.reusable and (child.is_idle or child.run is not None) for child in children
+        )
+
+    def take_replacement(self) -> tuple[ChildBounds, tuple[TaskAddress, ...]]:
+        """Return the limits of the missing child, and the tasks that it should import."""
+        bounds, self._bounds = self._bounds, None
+        assert bounds is not None
+        return bounds, tuple(self._tasks[bounds].values())
+
+
+def child_to_keep(children: Iterable[ChildProcess]) -> ChildProcess | None:
+    """Return the idle child that was used last."""
+    return max((child for child in children if child.is_idle), key=lambda child: child.idle_since or 0, default=None)

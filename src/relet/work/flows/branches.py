@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from types import FrameType
@@ -26,13 +26,9 @@ from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume
 from relet.runtime.clock import SECOND
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
-from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.journal import Journal
-from relet.work.flows.loop_timers import INSTEAD_OF_TIMERS, LoopTimers, observe_timers
-from relet.work.flows.reaction import Branch
-from relet.work.flows.recorder import Recorder
-from relet.work.flows.result_order import ResultOrder
-from relet.work.flows.slot_loan import SlotLoan
+from relet.work.flows.recorder import CURRENT_CALL, Phase, Recorder
+from relet.work.flows.result_order import INSTEAD_OF_TIMERS, Branch, LoopTimers, ResultOrder, observe_timers
 from relet.work.flows.tries import TIMED_OUT, StepTry
 from relet.work.flows.waiting import Waiter
 from relet.work.runs.run import Run
@@ -522,3 +518,31 @@ def _is_being_cancelled() -> bool:
     """Return whether the current asyncio task was cancelled, as opposed to a step raising CancelledError itself."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
+
+
+# Let a waiting flow's child jobs run in the flow's place, even if the worker is at its concurrency limit.
+#
+# A flow that waits but cannot be suspended still occupies one of the worker's slots. If such flows occupied all slots,
+# their child jobs would never start. So each flow lends its slot to its children. See
+# `relet.work.claiming.slot_lending` for how the worker uses a lent slot.
+
+
+class SlotLoan:
+    """Lends a waiting flow's worker slot to its child jobs, so that they can run even if all slots are taken."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._borrowers: set[bytes] = set()
+
+    def lend_to(self, rows: Iterable[StepRow]) -> None:
+        """Let the worker run the flow's child jobs while the flow waits for them, even if the worker is full.
+
+        `rows` are the steps that started those jobs. Each call replaces the previous list, so pass an empty one when
+        the wait is over.
+        """
+        borrowers = {row.batch_id or row.child_id for row in rows if row.child_id is not None}
+        for job_id in borrowers - self._borrowers:
+            self._run.wait_for(job_id)
+        for job_id in self._borrowers - borrowers:
+            self._run.stop_waiting_for(job_id)
+        self._borrowers = borrowers

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import count
 from typing import Any
 from uuid import UUID
 
@@ -13,17 +14,16 @@ from msgspec.structs import replace
 
 from relet.app import App
 from relet.app.new_jobs import build_jobs
-from relet.app.tasks.enqueue_hooks import run_enqueue_hooks
+from relet.app.tasks.hooks import run_enqueue_hooks
 from relet.app.tasks.task import Call
 from relet.errors import Refused, UniqueConflict, UsageError
 from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import SECOND, derived_id, time_of_id
 from relet.store.port.flows import StepRecord, WriteMode
-from relet.work.flows.child_ids import child_ids
 from relet.work.flows.prepare import name_of
-from relet.work.flows.recorder import Recorder
+from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
 
 MAX_RETRY_DELAY_US = 60 * SECOND
 """The longest delay before retrying an enqueue that was refused because the queue is closed or the unique
@@ -179,10 +179,10 @@ def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
 
 def _refuse_same_key(jobs: Sequence[NewJob]) -> None:
     keys = Counter((job.task, job.options.unique) for job in jobs if job.options.unique is not None)
-    for (task, key), count in keys.most_common(1):
-        if count > 1:
+    for (task, key), times in keys.most_common(1):
+        if times > 1:
             raise UsageError(
-                f"flow.run_all cannot enqueue its jobs: {count} calls of {task} have the unique key {key!r}, and only "
+                f"flow.run_all cannot enqueue its jobs: {times} calls of {task} have the unique key {key!r}, and only "
                 "one unfinished job may have that key. Run them one at a time with flow.run."
             )
 
@@ -202,3 +202,41 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
                 "forever. Call it with options(order=False). The order is still kept, because later jobs with the "
                 "key wait for the whole flow."
             )
+
+
+# Derive the id of a child job from its flow and its step.
+#
+# A flow in a store that was restored from a backup enqueues its later children again. They get the same ids as before,
+# so that receipts and other services recognize the repeat.
+#
+# An id may therefore depend only on what is the same in both runs. That rules out the time of the call, and also the
+# position of the step, which shifts when a repeated query returns one more item.
+
+
+async def child_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
+    """Return an unused job id for each of these steps."""
+    app = flow.step_factory.app
+    if app._uses_override_store:  # A test's clock stands still, so only fresh ids keep its jobs in order.
+        return app.ids.jobs(len(rows))
+    try:
+        return await flow.waiter.blocking(lambda: _unused_ids(flow, rows))
+    except OUTAGES as error:
+        return await flow.waiter.halt(outage_outcome(error))
+
+
+def _unused_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
+    """Return the first unused id of each step, which may be replacing a child that was cancelled or has failed."""
+    ids = [_child_id(flow, row, 0) for row in rows]
+    with flow.step_factory.app._shared_store.use() as store:
+        for number in count(1):
+            if not (taken := {job.id for job in store.insights.relatives(ids)}):
+                break
+            ids = [_child_id(flow, row, number) if old in taken else old for row, old in zip(rows, ids, strict=True)]
+    return ids
+
+
+def _child_id(flow: Recorder, row: StepRow, number: int) -> bytes:
+    # An id that the application has chosen may have no time, and may also exist in another store.
+    at = time_of_id(row.job_id) if UUID(bytes=row.job_id).version == 7 else flow.run.claim.created_at
+    generation = flow.journal.generations.get((row.name, row.key), -1)
+    return derived_id(at, row.job_id.hex(), row.round, row.name, row.key, generation, number)

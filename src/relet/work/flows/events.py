@@ -23,8 +23,7 @@ from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKey, StepKind, Ste
 from relet.operations.job_copy import copy_of
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.store import Store
-from relet.work.flows.concurrent_call import CURRENT_CALL
-from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
+from relet.work.flows.recorder import CURRENT_CALL, OUTAGES, Recorder, outage_outcome
 
 Timeout = datetime | Duration | None
 

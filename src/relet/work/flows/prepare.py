@@ -17,13 +17,11 @@ from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import with_awaited_result, with_awaited_result_async
 from relet.app.tasks.hooks import wrap_in_hooks
 from relet.app.tasks.options import CallSpec, TaskSpec, parse_task_options
-from relet.app.tasks.snapshot import snapshot
-from relet.app.tasks.task import AnyTask, Call, Task
+from relet.app.tasks.task import AnyTask, Call, Task, snapshot
 from relet.codec import AdaptedHint, Codec, HintError, decoder_type, hints_of
 from relet.errors import UsageError
 from relet.formats.textsafe import shown
-from relet.job.retry import Retry
-from relet.job.settlement import Policy
+from relet.job.settlement import Policy, Retry
 from relet.job.steps import checked_name
 from relet.work.registry import RegisteredTask
 

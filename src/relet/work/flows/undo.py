@@ -34,8 +34,7 @@ from relet.runtime.clock import SECOND
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepWork, name_of, queue_option
 from relet.work.flows.recorder import OUTAGES, outage_outcome
-from relet.work.flows.results import wait_for_newer_code
-from relet.work.flows.steps import run_step
+from relet.work.flows.steps import run_step, wait_for_newer_code
 from relet.work.flows.tries import idempotency_key
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from relet.context import current
 from relet.errors import UsageError
-from relet.formats.redacted_error import print_redacted
+from relet.formats.redact import print_redacted
 from relet.work.runs.run import Run
 from relet.work.system.fork_safety import DieWithParent, at_fork, flush_output
 

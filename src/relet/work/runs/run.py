@@ -14,28 +14,33 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.app.tasks.atomic import ReceiptKey
-from relet.codec import may_have_input, with_input
-from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
+from relet.app.tasks.limit import TaskLimit
+from relet.app.tasks.task import AnyTask
+from relet.codec import NOTHING_WRITTEN, may_have_input, with_input
+from relet.errors import JobFailed, LeaseLost, OutcomeUnknown, PayloadError, Refused, StepFailed, UsageError, Verdict
 from relet.formats.envelope import key_of
-from relet.formats.textsafe import clip, describe, stack_of, storable
+from relet.formats.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 from relet.job.error_matching import (
+    causes,
     chain_contains,
+    error_matches,
     is_defect,
     is_final_flow_error,
+    is_outage,
     leaf_errors,
     retry_after_us,
     verdict_in,
 )
-from relet.job.job import Claim, Counters, decode_options, options_of
+from relet.job.job import Claim, Counters, Flag, Options, decode_options, options_of
 from relet.job.lateness import StartLimits
 from relet.job.newer_code import OtherCode, has_waited_in_vain, unknown_in_arguments, wait_for_newer_code
-from relet.job.outcome import Ended, Outcome
-from relet.job.retry import Retry
-from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
+from relet.job.outcome import Ended, Outcome, from_verdict
+from relet.job.settlement import Policy, Retry, RunTiming, Settle, SettleAnswer, is_dead, settle, success
 from relet.job.state import State
-from relet.job.stored_texts import KEPT_UP
+from relet.job.stored_texts import KEPT_UP, RESULT_PREFIX, UNSERIALISABLE_PREFIX
 from relet.logs import get_logger
 from relet.rules.limits.breaker import queue_breaker, task_breaker
+from relet.rules.limits.limits import LimitRequest
 from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
@@ -43,8 +48,6 @@ from relet.work.claiming.update_buffer import LineKey, group_updates
 from relet.work.connection import UNAVAILABLE_ERRORS
 from relet.work.registry import RegisteredTask, start_limits_of
 from relet.work.runs.context_backend import RunContextBackend, RunHost, RunStop
-from relet.work.runs.missing_limits import outcome_if_limits_missing
-from relet.work.runs.outcomes import REASON_CHARS, failure, flow_failure, is_retryable, unserialisable_result, verdict
 from relet.work.runs.pace import Pace
 
 _LOG = get_logger("relet.results")
@@ -549,3 +552,123 @@ class NullExecutor:
     def give_up(self, run: Run) -> bool:  # noqa: ARG002  required by the Executor protocol
         """Return False, because there is no process to kill."""
         return False
+
+
+# Put a job under the limits that its task declares, if it was enqueued without them.
+#
+# That happens if the sender did not have the task's code, or had a version from before the limit was added. It also
+# happens to every job of a Celery task that only an operator has limited.
+
+
+def outcome_if_limits_missing(task: AnyTask, claim: Claim, options: Options) -> Outcome | None:
+    """Return the outcome that adds the task's missing limits to the job and requeues it, or None if it has them all.
+
+    Limits are only ever added, so workers with different versions of the task cannot pass a job back and forth.
+    """
+    present = {name for name, _, _ in options.gates}
+    missing = [limit for limit in task._spec.limits if limit.limit.name not in present]
+    by_operator = task.app._operator_limits.get(task.name)
+    if not missing and (by_operator is None or by_operator in present):
+        return None
+    arguments: Mapping[str, Any] = {}
+    if any(limit.per or limit.units for limit in missing):
+        codec = task._codec if options.input is None else task._codec.without_input
+        try:
+            arguments = codec.arguments(claim.args)
+        except BaseException:  # noqa: BLE001  the run decodes the arguments again, and decides what the error means
+            return None
+    requests = [_request_of(limit, task, arguments) for limit in missing]
+    if by_operator is not None:
+        requests.append((by_operator, "", 1))
+    return Outcome(
+        Ended.SNOOZE,
+        error=f"it was enqueued without its task's limits, and now waits for {', '.join(name for name, _, _ in requests)}",
+        delay_us=0,
+        started=False,
+        resumes=bool(claim.flags & Flag.RESUMES),
+        option_changes={"gates": [*options.gates, *requests]},
+    )
+
+
+def _request_of(limit: TaskLimit, task: AnyTask, arguments: Mapping[str, Any]) -> LimitRequest:
+    """Return how the job counts against a limit. The jobs whose arguments give no valid key share the empty key."""
+    try:
+        return limit.gate(arguments, task.app._hash_key)
+    except UsageError:
+        return limit.limit.name, "", 1
+
+
+# Convert a task's errors and control exceptions (`Snooze`, `Reject` and so on) into the `Outcome` of its run.
+
+
+REASON_CHARS = 4_000
+LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
+
+
+def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:
+    """Return the outcome of a run that failed with this error.
+
+    The failure does not count against the circuit breakers named in `spares`.
+    """
+    return Outcome(
+        Ended.FAILURE,
+        error=describe(error),
+        stack=stack_of(error),
+        retryable=retryable,
+        spares=spares,
+        outage=retryable and is_outage(error),
+        defect=defect,
+    )
+
+
+def flow_failure(error: BaseException) -> Outcome:
+    """Build the outcome of a flow whose step or child job has failed.
+
+    The outcome carries the traceback of that step or job, if there is one. The flow is not retried. Its finished steps
+    are undone, except when the failure looks like a programming error.
+    """
+    stacks = (cause.stack for cause in causes(error) if isinstance(cause, (StepFailed, JobFailed)))
+    if stack := next(stacks, ""):
+        # Keep any notes that were attached with `add_note`, as Python's own traceback does.
+        notes = [note for note in getattr(error, "__notes__", ()) if isinstance(note, str)]
+        stack = storable(clip("\n".join([stack.rstrip("\n"), *notes]), STACK_CHARS)) if notes else stack
+    else:
+        stack = stack_of(error)
+    if is_defect(error):
+        return Outcome(Ended.FAILURE, error=describe(error), stack=stack, retryable=False, defect=True)
+    return Outcome(Ended.REJECT, error=describe(error), stack=stack)
+
+
+def unserialisable_result(error: PayloadError) -> Outcome:
+    """Return the failure of a job whose return value cannot be serialized.
+
+    If some JSON form of the value could be produced, it is stored in place of the traceback.
+    """
+    problem = describe(error).removesuffix(NOTHING_WRITTEN).rstrip()
+    fate = "its result is lost" if error.stored is None else "what it returned is kept here as JSON"
+    message = f"{UNSERIALISABLE_PREFIX}: {problem} The function has run; {fate}, and it is not tried again."
+    stack = "" if error.stored is None else clip(f"{RESULT_PREFIX}{error.stored}", STACK_CHARS)
+    return Outcome(Ended.FAILURE, error=message, stack=storable(stack), retryable=False, defect=True)
+
+
+def verdict(task_verdict: Verdict, now: int) -> Outcome:
+    """Return the outcome of a run whose task returned or raised `Snooze`, `Reject` or a similar `Verdict`.
+
+    The verdict's reason is arbitrary text, so it is truncated and made safe to store.
+    """
+    try:
+        outcome = from_verdict(task_verdict, now)
+    except Exception as error:  # noqa: BLE001  a user's subclass may lack its delay, or have a __str__ that raises
+        return failure(error, retryable=True)
+    return replace(outcome, error=storable(clip(outcome.error, REASON_CHARS)))
+
+
+def is_retryable(retry: Retry, error: BaseException) -> bool:
+    """Return True if the retry policy retries this error.
+
+    A policy that retries every `Exception` also covers errors that are only a `BaseException`, such as SystemExit or a
+    CancelledError raised inside the task.
+    """
+    if isinstance(error, Exception) or Exception not in retry.on:
+        return retry.retries(error)
+    return error_matches(error, (BaseException,), retry.give_up_on, one_is_enough=False)

@@ -19,7 +19,7 @@ from relet.job.outcome import Cancel, RetryLater, Snooze
 from relet.job.stored_texts import AUTOMATIC
 from relet.outbound.http_post import PostResult, WebhookPoster
 from relet.records.jobs import JobInfo
-from relet.records.output import to_output
+from relet.records.record import to_output
 from relet.rules.limits.breaker import Breaker
 from relet.rules.limits.limits import QueueRule
 from relet.rules.webhooks.webhook import (

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
-from relet.contrib.celery.hosted.beat_heartbeat import BeatHeartbeat
-from relet.contrib.celery.hosted.other_brokers import find_other_brokers, warn_of_other_brokers
+from relet.contrib.celery.bridge import OUTAGES, Bridge
 from relet.contrib.celery.hosted.pool import note_result
 from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
 from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.tasks import declare_tasks
-from relet.introspection.celery import signals
-from relet.operations.doctor.findings import Findings
-from relet.runtime.clock import SystemClock
+from relet.formats.redact import redact_url
+from relet.introspection.celery import applications, known_broker_url, kombu_url, signals, wrap_tick
+from relet.logs import get_logger
+from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, warning
+from relet.runtime.clock import SECOND, Clock, SystemClock, pause
+from relet.runtime.threads import Thread
 from relet.settings import Settings
+from relet.store.port.alerts import BEAT_RECORD_US
 
 if TYPE_CHECKING:
     from relet.contrib.celery.hosted.step import ReletStep
@@ -67,3 +72,89 @@ class HostedAdapter(CeleryAdapter):
     def on_event(self, event: str, /, **fields: object) -> None:
         if self.step is None:
             super().on_event(event, **fields)
+
+
+# Record that Celery's own Beat is alive, so that an alert can report when it has stopped.
+
+
+class BeatHeartbeat:
+    """Writes the record from a thread, because Beat may sleep for minutes and must not wait for the store.
+
+    The thread ends when a tick is overdue, so a Beat that hangs counts as stopped. The next tick starts it again.
+    """
+
+    def __init__(self, bridge: Bridge, clock: Clock) -> None:
+        self._bridge = bridge
+        self._clock = clock
+        self._tick_due_at: float = 0
+        self._thread: Thread | None = None
+        self._has_warned = False
+
+    def watch(self, scheduler: Any) -> None:
+        """Follow the ticks of a scheduler of any class. Celery has no signal for them."""
+        wrap_tick(scheduler, self._tick)
+
+    def _tick(self, tick: Callable[..., float | None], *args: Any, **options: Any) -> float | None:
+        seconds = tick(*args, **options)
+        self._tick_due_at = self._clock.steady() + max(0, seconds or 0) * SECOND
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = Thread(target=self._record_while_ticking, name="relet-beat", daemon=True)
+            with suppress(RuntimeError):  # The process may have no thread to spare.
+                self._thread.start()
+        return seconds
+
+    def _record_while_ticking(self) -> None:
+        while self._clock.steady() < self._tick_due_at + BEAT_RECORD_US:
+            self._record()
+            pause(BEAT_RECORD_US)
+
+    def _record(self) -> None:
+        name = str(self._bridge.celery.main or "celery")
+        try:
+            self._bridge.change(lambda store: store.record_beat(name))
+        except OUTAGES:
+            pass  # Beat logs the outage when it sends a task.
+        except Exception:  # noqa: BLE001  Beat must go on, whatever is wrong
+            if not self._has_warned:
+                self._has_warned = True
+                get_logger("relet.celery").exception("Beat cannot record that it is alive, and will keep trying")
+
+
+# Notice Celery objects that were meant for different brokers, although the loader sends all their tasks to Relet.
+
+
+def find_other_brokers(loader: object) -> Findings:
+    """Report it if the Celery objects with this loader name more than one broker."""
+    switched = [each for each in applications() if each.loader_cls == loader]
+    named = sorted({(broker, each.main or "__main__") for each in switched if (broker := _broker_of(each))})
+    if len({broker for broker, _ in named}) > 1:
+        listed = ", ".join(f"{name} ({broker})" for broker, name in named)
+        yield warning(
+            CELERY_ADVICE_CHECK,
+            f"the Celery objects {listed} name different brokers, but all their tasks go to Relet",
+            'create an object that must keep its broker with Celery(loader="app"), or else give all one broker_url',
+        )
+
+
+def warn_of_other_brokers(celery: Any) -> None:
+    """Log that finding, when the process first sends a task that was meant for this object's broker."""
+    _warn_once(celery.loader_cls, _broker_of(celery))
+
+
+@cache
+def _warn_once(loader: object, _broker: str) -> None:
+    for finding in find_other_brokers(loader):
+        get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
+
+
+def _broker_of(celery: Any) -> str:
+    """Return the address of an object's first broker, without credentials and options, or "" if it names none."""
+    urls = known_broker_url(celery) or ""
+    url = urls.partition(";")[0] if isinstance(urls, str) else urls[0]
+    try:
+        parts = kombu_url.url_to_parts(url)
+    except ValueError:  # Relet works whatever the URL is.
+        return redact_url(url)
+    port = f":{parts.port}" if parts.port else ""
+    path = f"/{parts.path}" if parts.path else ""
+    return url and redact_url(f"{parts.scheme}://{parts.hostname or ''}{port}{path}")

@@ -5,13 +5,12 @@ from __future__ import annotations
 from typing import Any, cast
 
 from relet.app import App
-from relet.contrib.celery.application import Celery
+from relet.contrib.celery.application import Celery, OwnWorkers
 from relet.contrib.celery.atomic import TaskRegistry
 from relet.contrib.celery.control import HostedControl
 from relet.contrib.celery.hosted.adapter import HostedAdapter
 from relet.contrib.celery.hosted.step import ReletStep
 from relet.contrib.celery.hosted.transport import connect
-from relet.contrib.celery.own_workers import OwnWorkers
 from relet.introspection.celery import add_base, control_being_created, kombu, redirect_connections, task_registry
 from relet.runtime.forksafe import cached_property
 

@@ -125,7 +125,7 @@ class Delivery:
                 self._end(Ending(Cancel("revoked")))
             elif self.has_begun:
                 internals.kill_task(pool, self._request)
-        except Exception:  # noqa: BLE001  the backend may be down, and `endings.py` then repeats the announcement
+        except Exception:  # noqa: BLE001  the backend may be down, and `services.py` then repeats the announcement
             _LOG.exception("stopping a task of %s has failed", self.job.claim.task)
         self._end(INTERRUPTED)
 

@@ -18,8 +18,7 @@ from relet.contrib.celery.hosted.loop import Loop, resolve
 from relet.contrib.celery.hosted.pool import PoolJob
 from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
 from relet.contrib.celery.hosted.start_gate import StartGate
-from relet.contrib.celery.interrupts import requested_signal
-from relet.contrib.celery.run import CURRENT_RUN, Run, Skipped
+from relet.contrib.celery.run import CURRENT_RUN, Run, Skipped, requested_signal
 from relet.contrib.celery.tasks import shown_result
 from relet.errors import PayloadError, StoreError, Verdict
 from relet.formats.textsafe import STACK_CHARS, describe, storable_text

@@ -11,11 +11,11 @@ from threading import RLock
 from typing import Any
 
 from relet.app.adapter import load_adapter
-from relet.contrib.celery.hosted.broadcasts import POLL_SECONDS, Outgoing
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.hosted.pool import add_job_to_log_records
 from relet.contrib.celery.hosted.start_gate import StartGate
+from relet.contrib.celery.hosted.transport import POLL_SECONDS, Outgoing
 from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import (
     bootsteps,

@@ -28,7 +28,7 @@ from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.outbox import TABLE
 from relet.store.external_tx.run_session import CONNECT_TIMEOUT_S, limited_wait
 from relet.store.external_tx.transactions import kind_of
-from relet.store.port.outbox import OutboxEntry
+from relet.store.port.inbox import OutboxEntry
 from relet.work.cleanup.django_connections import discard_connection, limit_health_checks
 
 if TYPE_CHECKING:

@@ -15,16 +15,14 @@ from relet.errors import SchemaMismatch, StoreFull
 from relet.runtime.clock import MINUTE, SECOND, pause
 from relet.runtime.threads import Thread
 from relet.store.cluster.etcd import Etcd, KeyEvent, KeyValue, delete, get_metadata, prefix_range
-from relet.store.cluster.etcd_log import LOG_KEY, PAGE_REVISIONS, QUEUE_PREFIX, load_entry, read_backlog
+from relet.store.cluster.etcd_log import LOG_KEY, PAGE_REVISIONS, QUEUE_PREFIX, load_entry, read_backlog, report_key
 from relet.store.cluster.etcd_process import has_etcd_data
 from relet.store.cluster.folder import move_durably
 from relet.store.cluster.log import Entry, NoAnswer, Trimmed
-from relet.store.cluster.node.state import NodeContext
-from relet.store.cluster.node.writer_queue import WriterQueue
+from relet.store.cluster.node.state import NodeContext, WriterQueue
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import download_replica, fetch_statuses
 from relet.store.cluster.replica import Damaged, Position, Replica, connect
-from relet.store.cluster.reports import report_key
 from relet.store.sqlite.driver import translate
 from relet.store.sqlite.file_identity import identity
 from relet.store.sqlite.notifier import notify_workers

@@ -13,15 +13,22 @@ import msgspec
 
 from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.store.cluster.etcd import has_version, put
-from relet.store.cluster.etcd_log import LOG_KEY
-from relet.store.cluster.leases import LeaseWatch
+from relet.store.cluster.etcd_log import (
+    LOG_KEY,
+    NodeReport,
+    common_format,
+    is_outvoted,
+    read_reports,
+    report_key,
+    trim_point,
+)
 from relet.store.cluster.log import FORMAT, Entry
 from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.open import open_connection
 from relet.store.cluster.replica import Replica, connect
-from relet.store.cluster.reports import NodeReport, common_format, is_outvoted, read_reports, report_key, trim_point
-from relet.store.db.migrate import newest
+from relet.store.cluster.store import LeaseWatch
 from relet.store.db.quarantine import Quarantine
+from relet.store.db.tables import newest
 
 ROUND_US = SECOND
 REPORT_US = 5 * SECOND

@@ -3,29 +3,34 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from shutil import copyfileobj
+from socketserver import ThreadingTCPServer
+from tempfile import NamedTemporaryFile
 from threading import Event
+from typing import Any, cast
 
 import apsw
+import msgspec
 
-from relet.errors import StoreError
+from relet.errors import StoreError, StoreUnavailable
 from relet.runtime.clock import MS, SECOND, SystemClock
 from relet.runtime.events import Emitter
 from relet.runtime.threads import Thread
 from relet.store.cluster.certificates import issue_certificate
-from relet.store.cluster.config import Cluster
+from relet.store.cluster.channel import tls_context
+from relet.store.cluster.config import Cluster, NodeAddress
 from relet.store.cluster.etcd_process import find_etcd
 from relet.store.cluster.log import NoAnswer
-from relet.store.cluster.node.clock_check import ClockCheck
-from relet.store.cluster.node.etcd_maintenance import EtcdMaintenance
-from relet.store.cluster.node.etcd_supervisor import keep_etcd_running
+from relet.store.cluster.log_files import LogQuery, read_logs
+from relet.store.cluster.node.etcd_supervisor import EtcdMaintenance, keep_etcd_running
 from relet.store.cluster.node.follower import Follower
-from relet.store.cluster.node.monitor import Monitor
+from relet.store.cluster.node.monitor import ClockCheck, Monitor
 from relet.store.cluster.node.periodic import ROUND_US, PeriodicTasks
-from relet.store.cluster.node.server import NodeServer
-from relet.store.cluster.node.state import NodeContext
-from relet.store.cluster.node.writer_queue import WriterQueue
-from relet.store.cluster.replica import Damaged
+from relet.store.cluster.node.state import NodeContext, WriterQueue, unreachable_ports
+from relet.store.cluster.replica import Damaged, connect
 from relet.store.sqlite.open import refuse_network
 
 
@@ -73,3 +78,82 @@ def _run_loop(step: Callable[[], None], pause_us: int, stop: Event, errors: list
         if not stop.is_set():
             errors.append(error)
             stop.set()
+
+
+# The node's HTTPS server, which serves its status, its logs and snapshots of its replica. `peers.py` is the client.
+
+
+TIMEOUT_S = 30
+
+
+class NodeServer(ThreadingTCPServer):
+    """An HTTPS server that accepts only clients with a certificate from the cluster's authority."""
+
+    allow_reuse_address = True
+    daemon_threads = True
+    request_queue_size = 64
+
+    def __init__(self, node: NodeContext) -> None:
+        """Listen on the node's port. Raises StoreUnavailable if the port is in use."""
+        address = node.cluster.addresses[node.number].listen_address
+        self.node = node
+        self.address_family = address.family
+        self._tls = tls_context(node.folder, server=True)
+        try:
+            super().__init__(address, _Handler)
+        except OSError as error:
+            raise StoreUnavailable(
+                f"Node {node.number} cannot listen on port {address.port} of {address.host}: {error.strerror}. "
+                "Stop the program that uses it, which may be the node of an earlier cluster."
+            ) from None
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Do the TLS handshake in the request's own thread, so that a silent client blocks no other request."""
+        request.settimeout(TIMEOUT_S)
+        with suppress(OSError), self._tls.wrap_socket(request, server_side=True) as secured:
+            super().finish_request(secured, client_address)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    disable_nagle_algorithm = True
+    error_message_format = "%(explain)s"
+
+    def do_POST(self) -> None:
+        node = cast("NodeServer", self.server).node
+        if self.path == "/status":
+            self._send_json(msgspec.structs.replace(node.status, now=node.clock.now()))
+        elif self.path == "/logs":
+            self._send_json(read_logs(node.folder, msgspec.json.decode(self._read_body(), type=LogQuery)))
+        elif self.path == "/ports":
+            self._send_json(unreachable_ports(msgspec.json.decode(self._read_body(), type=NodeAddress)))
+        elif self.path == "/copy" and node.status.applied is not None:
+            self._send_replica(node.folder.replica)
+        else:
+            self.send_error(404)
+
+    def _read_body(self) -> bytes:
+        return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+
+    def _send_json(self, value: object) -> None:
+        body = msgspec.json.encode(value)
+        self._send_headers(len(body))
+        self.wfile.write(body)
+
+    def _send_replica(self, file: Path) -> None:
+        with NamedTemporaryFile(dir=file.parent, suffix=".part") as snapshot:
+            try:
+                with closing(connect(file)) as driver:
+                    driver.execute("vacuum into ?", (snapshot.name,))
+            except apsw.Error as error:
+                self.send_error(503, explain=str(error))
+                return
+            self._send_headers(Path(snapshot.name).stat().st_size)
+            copyfileobj(snapshot, self.wfile)
+
+    def _send_headers(self, length: int) -> None:
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(length))
+        self.end_headers()
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002  the name in the base class
+        """Log nothing, because the client reports failed requests."""

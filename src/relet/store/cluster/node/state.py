@@ -2,22 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import os
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack, suppress
+from ssl import SSLContext
 from threading import Event, Lock
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from relet.job.stored_texts import NODE_STARTING
-from relet.logs.messages import template_for
+from relet.logs.events import template_for
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter
 from relet.store.cluster.channel import tls_context
-from relet.store.cluster.config import NODES, Cluster
-from relet.store.cluster.etcd import Etcd
+from relet.store.cluster.config import NODES, Cluster, NodeAddress
+from relet.store.cluster.etcd import Etcd, KeyEvent, KeyValue
+from relet.store.cluster.etcd_log import node_of
 from relet.store.cluster.folder import NodeFolder, StateWriter
+from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.log_files import LogFile
-from relet.store.cluster.obstacles import Obstacle, next_step
-from relet.store.cluster.peers import NodeStatus
+from relet.store.cluster.obstacles import CannotStart, Obstacle, next_step
+from relet.store.cluster.peers import NodeStatus, request_port_check
 
 
 class NodeContext:
@@ -92,3 +99,127 @@ class NodeContext:
             self.state.set_obstacle(text, kind.is_lack_of_space)
         if text:
             self.emit("node.obstructed", obstacle=text, next_step=step)
+
+
+# A node's local copy of the queue in which the cluster's nodes wait to write.
+#
+# The queue exists only for fairness between the nodes. Writes are correct without it.
+
+
+class FrontNode(NamedTuple):
+    """The cluster node that is allowed to write now, while other nodes wait for it to finish."""
+
+    node: int
+    held_us: int
+    allowed_us: int
+    tickets: list[KeyValue]
+
+
+class WriterQueue:
+    """This node's copy of the list of processes that are waiting to write to the cluster. Thread-safe.
+
+    The real list is in etcd. Each waiting process has one key there, called its ticket.
+    """
+
+    def __init__(self, node: int, clock: Clock) -> None:
+        self._node = node
+        self._clock = clock
+        self._lock = Lock()
+        self._tickets: dict[bytes, KeyValue] = {}
+        self._revision = 0
+        self._front = (0, 0)
+        """Identifies the first process in the write queue, in order to measure how long it keeps the others waiting.
+
+        The pair is (the process's ticket number, the time at which this node first saw it at the front).
+        """
+
+    def reset(self, tickets: Iterable[KeyValue], revision: int) -> None:
+        """Reload the list of processes that are waiting to write to the cluster.
+
+        `tickets` has one etcd key for each process. `revision` is the etcd revision at which the keys were read.
+        """
+        with self._lock:
+            self._tickets = {ticket.key: ticket for ticket in tickets}
+            self._revision = revision
+
+    def apply_event(self, event: KeyEvent) -> None:
+        """Update the local list of processes that wait to write to the cluster, after etcd reports a change to it."""
+        with self._lock:
+            if event.kv.mod_revision <= self._revision:
+                return
+            if event.type == "DELETE":
+                self._tickets.pop(event.kv.key, None)
+            else:
+                self._tickets[event.kv.key] = event.kv
+
+    def barrier(self, seen: int) -> int:
+        """Return a ticket number such that this node's processes with lower numbers may write now.
+
+        Each process that wants to write to the cluster takes a numbered ticket (an etcd revision). It must wait for the
+        lower numbers of other nodes. For example, if this node holds 5, 6 and 8, and another node holds 7, the result
+        is 7: tickets 5 and 6 may write, and 8 must wait.
+
+        `seen` is the last etcd revision that this node has received. The result is at most `seen + 1`, because another
+        node may hold a later ticket that is not known here yet.
+        """
+        with self._lock:
+            other_nodes = [
+                ticket.create_revision for key, ticket in self._tickets.items() if node_of(key) != self._node
+            ]
+        return min([seen + 1, *other_nodes])
+
+    def holder(self) -> FrontNode | None:
+        """Return the node whose turn it is to write to the cluster, if it is keeping another node waiting. Else None.
+
+        The result includes how long the turn has lasted, counted from the first call that saw it. Call this method
+        regularly, so that the time is accurate.
+        """
+        with self._lock:
+            tickets = sorted(self._tickets.values(), key=lambda ticket: ticket.create_revision)
+        if not tickets:
+            return None
+        now = self._clock.steady()
+        node = node_of(tickets[0].key)
+        if self._front[0] != tickets[0].create_revision:
+            self._front = tickets[0].create_revision, now
+        own = [ticket for ticket in tickets if node_of(ticket.key) == node]
+        if len(own) == len(tickets):
+            return None
+        return FrontNode(node, now - self._front[1], max(int(ticket.value) for ticket in own), own)
+
+
+# Check that a node's ports work before the node joins the cluster.
+#
+# A new node counts towards the quorum as soon as it joins. If an unreachable node joined a one-node cluster, the
+# cluster would lose its quorum. It could then not even remove that node again.
+
+
+CONNECT_TIMEOUT_S = 2
+
+
+def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> None:
+    """Raise CannotStart if etcd's ports are in use locally, or if this node and `member` cannot reach each other."""
+    with ExitStack() as listeners:
+        for address in (own.client.listen_address, own.peer.listen_address):
+            try:
+                listeners.enter_context(socket.create_server(address, family=address.family))
+            except OSError as error:
+                reason = os.strerror(error.errno or 0)
+                raise CannotStart(Obstacle.PORTS, f"cannot listen on port {address.port}: {reason}") from None
+        if ports := unreachable_ports(member):
+            raise CannotStart(Obstacle.PORTS, f"cannot reach port {ports[0]} of {member.host}")
+        # Ask the other node to test this node's ports. Skip the test if its version of Relet is too old for it.
+        with suppress(NoAnswer):
+            if ports := request_port_check(member, context, own):
+                raise CannotStart(Obstacle.PORTS, f"cannot be reached on port {ports[0]} from {member.host}")
+
+
+def unreachable_ports(node: NodeAddress) -> list[int]:
+    """Return each of a node's three ports that accepts no connection from this machine."""
+    ports: list[int] = []
+    for address in (node, node.client, node.peer):
+        try:
+            socket.create_connection(address, CONNECT_TIMEOUT_S).close()
+        except OSError:
+            ports.append(address.port)
+    return ports

@@ -1,4 +1,4 @@
--- Find and end the `ctx.transaction()` of an outdated run. See `postgres/run_locks.py`.
+-- Find and end the `ctx.transaction()` of an outdated run. See `postgres/effects.py`.
 
 -- name: outdated_transactions
 -- Return the sessions whose name ends with this label and a lower number.

@@ -1,0 +1,317 @@
+"""Detect jobs that wait too long: beyond their queue's `max_wait`, or for an hour while others start."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from math import ceil
+from shlex import quote
+
+from msgspec.structs import replace
+
+from relet.formats.duration import format_us
+from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.runs import tasks_of
+from relet.operations.problems.snapshot import Snapshot, max_wait_us_of
+from relet.records.formatting import to_epoch_us
+from relet.records.queues import HeldJobs, QueueInfo
+from relet.rules.limits.breaker import queue_breaker, task_breaker
+from relet.rules.limits.limits import parse_rates
+from relet.rules.monitoring.alerts import Severity
+from relet.rules.monitoring.run_stats import DurationHistogram
+from relet.runtime.clock import DAY, HOUR, MINUTE, MS
+from relet.store.port.problems import LateTask, Throughput
+
+# Detect jobs that have waited longer than their queue's `max_wait`, either for a worker or for a shared limit.
+
+
+def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problems:
+    """Report a queue whose oldest job, which became ready at `ready_at`, has waited longer than its `max_wait`."""
+    if (late_at := _late_since(snapshot, queue, ready_at)) is None:
+        return
+    began_at = late_at - (max_wait_us_of(queue) or 0)
+    late = [one for one in snapshot.store.insights.late_tasks(queue.name, began_at) if one.task != snapshot.hidden_task]
+    task = min(late, key=lambda one: one.ready_at).task if late else ""
+    holder, advice = _what_holds_ready_jobs(snapshot, queue, task, began_at)
+    what = _describe(snapshot, queue, task, ready_at, holder, queue.ready)
+    yield with_slowdown(snapshot, _backlog(queue, what, advice, late_at, causes), began_at)
+
+
+def _what_holds_ready_jobs(snapshot: Snapshot, queue: QueueInfo, task: str, began_at: int) -> tuple[str, str]:
+    """Return the words that say what a late job waits for, and the advice. Workers are advised only if they can help."""
+    name = queue.name
+    for held in queue.held:
+        if held.cause == "queue_pause":
+            return " behind the queue's pause", f"relet queues resume {quote(name)}"
+        if held.cause == "breaker" and held.task in ("", task):
+            return f" behind {held.held_by}", f"relet breakers show {quote(held.name)}"
+    if queue.concurrency or queue.rate:
+        since_at = max(began_at, snapshot.now - LATE_US) // MINUTE * MINUTE
+        throughput = snapshot.store.insights.throughput(name, since_at, MINUTE)
+        if uses_its_limit(snapshot, replace(queue, per_worker=None), throughput, snapshot.now - since_at):
+            advice = f"raise the limit if that is safe: relet queues limit {quote(name)}"
+            return f" behind the queue's limit of {queue.limit}", advice
+    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
+    workers = {worker.name for worker in snapshot.claiming if worker.serves(name)}
+    busy = [run for run in snapshot.runs if run.worker in workers]
+    if task and any(run.task != task for run in busy):
+        advice += f"; or give {task} a higher priority or its own workers"
+    return f" while the workers run {tasks_of(busy)}" if busy else "", advice
+
+
+def late_behind_limits(snapshot: Snapshot) -> Problems:
+    """Report each queue in which a job has waited for a shared limit for longer than the queue's `max_wait`.
+
+    The wait for an order key or for one key of a limit does not count, because one customer's import would page.
+    """
+    for queue in snapshot.without_deliveries().queues:
+        if queue.oldest_ready_at and _late_since(snapshot, queue, to_epoch_us(queue.oldest_ready_at)):
+            continue  # The jobs that the limit has let through do not start either, which `past_max_wait` explains.
+        for held in queue.held:
+            limit = held.name if held.cause == "shared_limit" else None
+            if limit and (late_at := _late_since(snapshot, queue, to_epoch_us(held.since), limit)):
+                yield _behind_limit(snapshot, queue, held, late_at)
+                break
+
+
+def _behind_limit(snapshot: Snapshot, queue: QueueInfo, held: HeldJobs, late_at: int) -> Problem:
+    name = held.name
+    sharing = [
+        other.name
+        for other in snapshot.queues
+        if any((one.cause, one.name) == (held.cause, name) for one in other.held)
+    ]
+    what = _describe(snapshot, queue, held.task, to_epoch_us(held.since), f" behind {held.held_by}", held.jobs)
+    advice = f"raise the limit if that is safe, or give {held.task} a higher priority than the limit's other tasks"
+    if held.paused:
+        advice = "find out why the limit is paused"
+    elif paused := next(
+        (one.name for one in snapshot.queues if one.name in sharing and one.paused_at and one.ready), None
+    ):
+        advice = (
+            f"ready jobs of the paused queue {paused} keep their places in the limit, so resume it or raise the limit"
+        )
+    causes = (
+        Kind.NO_WORKER,
+        Kind.QUEUE_PAUSED.key(queue.name),
+        Kind.LIMIT_UNDECLARED.key(name),
+        Kind.LIMIT_PAUSED.key(name),
+        Kind.JOBS_BLOCKED.key(f"limits/{name}"),
+        # A ready job keeps its place in the limit until it has run.
+        *map(Kind.QUEUE_UNSERVED.key, sharing),
+    )
+    if other := next((other for other in sharing if other != queue.name), None):
+        what += f"; jobs of queue {other} wait for that limit too"
+    advice += f"; see: relet limits show {quote(name)}"
+    return replace(_backlog(queue, what, advice, late_at, causes), harmed_jobs=held.jobs)
+
+
+def _late_since(snapshot: Snapshot, queue: QueueInfo, waiting_at: int, limit: str = "") -> int | None:
+    """Return since when a job that has waited since `waiting_at` is late, or None if it is not.
+
+    A planned pause of the queue or of the job's `limit` excuses the wait. After a long pause, the job gets its
+    `max_wait` once more, so that the end of the pause pages nobody.
+    """
+    max_wait_us = max_wait_us_of(queue)
+    if max_wait_us is None or snapshot.now - waiting_at <= max_wait_us:
+        return None
+    if queue.paused_at and (queue.pause_reason or queue.paused_until):
+        return None
+    insights = snapshot.store.insights
+    limit_resumes_at = insights.limit_resumes_at(limit, max_wait_us // 2) if limit else 0
+    late_at = max(waiting_at, insights.queue_resumed_at(queue.name), limit_resumes_at) + max_wait_us
+    return late_at if late_at < snapshot.now else None
+
+
+def _describe(snapshot: Snapshot, queue: QueueInfo, task: str, waiting_at: int, holder: str, jobs: int) -> str:
+    return (
+        f"a job{f' of {task}' if task else ''} in queue {queue.name} has waited for "
+        f"{format_us(snapshot.now - waiting_at)}{holder}, and its max_wait is {queue.max_wait} "
+        f"({snapshot.jobs_wait(jobs)})"
+    )
+
+
+def _backlog(queue: QueueInfo, what: str, advice: str, late_at: int, causes: Sequence[str]) -> Problem:
+    name = queue.name
+    page = page_of("queues", name)
+    return Problem(Kind.BACKLOG, name, "critical", what, advice, late_at, page, tuple(causes), queue=name)
+
+
+# Detect the late jobs of a queue without a `max_wait`: those that have waited an hour while others start.
+
+
+LATE_US = HOUR
+FILL_US = 30 * MINUTE
+"""The first part of a backlog's life, in which growth is ignored, because a backfill takes time to enqueue.
+
+Each job that has left the backlog since then had waited at least this long. The statistics count such runs separately,
+which tells them from the urgent jobs that have only passed through the queue.
+"""
+SHRINKING_RATIO = 1.05
+"""How many jobs must leave for each that arrives, so that a steady backlog does not count as shrinking by chance."""
+GROWING_RATIO = 1.2
+"""How many jobs must arrive for each that leaves, so that a steady backlog does not count as growing by chance."""
+CRITICAL_US = 2 * HOUR
+"""How long jobs must have waited before a growing backlog is critical."""
+SLOWDOWN_FACTOR = 2
+"""An alert mentions the run time if it has risen by this factor."""
+BASELINE_US = 7 * DAY
+"""The period before a backlog from which the earlier run time is taken."""
+MIN_BASELINE_RUNS = 10
+FULL_USE = 0.8
+"""The average use from which a limit counts as used in full. Time between two jobs keeps that below 1."""
+
+
+def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
+    """Warn of jobs that have waited for an hour, if their backlog does not shrink or no job of their task starts.
+
+    This is critical once the backlog has kept growing for hours.
+
+    `ready_at` is when the queue's oldest job became ready. The `unrunnable` tasks have a problem of their own.
+    """
+    now = snapshot.now
+    name = queue.name
+    insights = snapshot.store.insights
+    open_breakers = {row.name for row in snapshot.open_breakers}
+    if now - ready_at < LATE_US or queue_breaker(name) in open_breakers:
+        return
+    began_at = max(ready_at, insights.queue_resumed_at(name))
+    if now - began_at < LATE_US:
+        return
+    since_at = max(now - LATE_US, began_at + FILL_US + MINUTE) // MINUTE * MINUTE
+    throughput = insights.throughput(name, since_at, MINUTE)
+    if uses_its_limit(snapshot, queue, throughput, now - since_at):
+        return
+    late = [
+        one
+        for one in sorted(insights.late_tasks(name, now - LATE_US), key=lambda one: one.ready_at)
+        if one.task not in unrunnable and task_breaker(one.task) not in open_breakers
+    ]
+    if not late:
+        return
+    advice = f"start more workers: {snapshot.advice.worker_for(name)}"
+    if first := _first_starved(snapshot, name, late):
+        because = f"none of them has started in the last {format_us(LATE_US)}"
+        advice = f"give the task a higher priority or its own queue, or {advice}"
+    elif not _is_shrinking(snapshot, name, late, throughput, since_at) or _has_grown(snapshot, name, late, began_at):
+        first = late[0]
+        because = f"the backlog is not shrinking ({snapshot.jobs_wait(queue.ready)})"
+    else:
+        return
+    severity: Severity = "warning"
+    if _keeps_growing(snapshot, name, late, throughput, since_at, began_at):
+        severity = "critical"
+        because = f"the backlog keeps growing ({snapshot.jobs_wait(queue.ready)})"
+    what = f"jobs of {first.task} have waited in queue {name} for {format_us(now - first.ready_at)}, and {because}"
+    page = page_of("queues", name)
+    problem = Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
+    yield with_slowdown(snapshot, problem, began_at)
+
+
+def with_slowdown(snapshot: Snapshot, backlog: Problem, began_at: int) -> Problem:
+    """Say if the queue's runs have become slower, because more workers could then make things worse."""
+    if not (slowdown := _slowdown(snapshot, backlog.queue, began_at)):
+        return backlog
+    advice = "find out what has slowed it, such as a database that more workers would overload"
+    return replace(backlog, what=f"{backlog.what}; {slowdown}", next=f"{advice}; or else {backlog.next}")
+
+
+def _slowdown(snapshot: Snapshot, queue: str, began_at: int) -> str:
+    """Describe how much longer the queue's busiest task runs than before the backlog began, or return ""."""
+
+    def runs_since(at: int) -> dict[str, DurationHistogram]:
+        return {row.task: row.figure.run for row in snapshot.store.insights.run_stats_totals(at, queue)}
+
+    recent = runs_since(max(began_at, snapshot.now - LATE_US))
+    if not recent:
+        return ""
+    task = max(recent, key=lambda name: recent[name].total_us)
+    with_earlier, since_then = (runs_since(at).get(task) for at in (began_at - BASELINE_US, began_at))
+    if with_earlier is None or since_then is None or with_earlier.count - since_then.count < MIN_BASELINE_RUNS:
+        return ""
+    earlier_us = (with_earlier.total_us - since_then.total_us) // (with_earlier.count - since_then.count)
+    mean_us = recent[task].mean_us or 0
+    if mean_us < SLOWDOWN_FACTOR * max(earlier_us, MS):
+        return ""
+    return f"a run of {task} now takes {format_us(mean_us)}, against {format_us(earlier_us)} before"
+
+
+def uses_its_limit(snapshot: Snapshot, queue: QueueInfo, throughput: Throughput, span_us: int) -> bool:
+    """Return whether a rate or a concurrency limit of the queue is used in full, now or on average over `span_us`.
+
+    The statistics count jobs, so a limit on calls is judged by its present use alone.
+    """
+    ended, run_us = (0, 0) if queue.counts == "calls" else (throughput.ended, throughput.run_us)
+    for rate, used in zip(parse_rates(queue.rate), queue.rate_used, strict=True) if queue.rate else ():
+        if max(used, ended * rate.window_us / span_us) >= FULL_USE * rate.units:
+            return True
+    workers = sum(worker.serves(queue.name) for worker in snapshot.claiming)
+    limits = (queue.concurrency, queue.per_worker and queue.per_worker * workers)
+    full_use = FULL_USE if queue.counts == "calls" else 1
+    return any(
+        limit and (queue.concurrency_used >= full_use * limit or run_us >= FULL_USE * limit * span_us)
+        for limit in limits
+    )
+
+
+def _first_starved(snapshot: Snapshot, queue: str, late: Sequence[LateTask]) -> LateTask | None:
+    """Return the first of these tasks of which no job has run in the queue for an hour."""
+    since_at = snapshot.now - LATE_US
+    active = {row.task for row in snapshot.facts.activity if row.queue == queue and row.ran_at > since_at}
+    if any(one.task not in active for one in late):
+        active |= {run.task for run in snapshot.runs if run.queue == queue}
+    return next((one for one in late if one.task not in active), None)
+
+
+def _has_grown(snapshot: Snapshot, queue: str, late: Sequence[LateTask], began_at: int) -> bool:
+    """Return whether a backlog has grown over its whole life, or the last day, as it can while it shrinks between batches."""
+    if (since_at := _whole_hours_since(snapshot, began_at)) is None:
+        return False
+    return not _is_shrinking(snapshot, queue, late, snapshot.store.insights.throughput(queue, since_at, HOUR), since_at)
+
+
+def _keeps_growing(
+    snapshot: Snapshot, queue: str, late: Sequence[LateTask], last_hour: Throughput, since_at: int, began_at: int
+) -> bool:
+    """Return whether jobs have waited for hours, and the backlog has clearly grown both in the last hour and before.
+
+    One more batch on top of a backlog that was shrinking is therefore not enough.
+    """
+    first_at = _whole_hours_since(snapshot, began_at)
+    if first_at is None or snapshot.now - max(began_at, late[0].ready_at) < CRITICAL_US:
+        return False
+    insights = snapshot.store.insights
+    ranks = {one.rank for one in late}
+    left_lately = _left_since(snapshot, queue, last_hour, since_at)
+    left_before = _left_since(snapshot, queue, insights.throughput(queue, first_at, HOUR), first_at) - left_lately
+    lately, in_all = (_arrivals_since(snapshot, queue, ranks, at) for at in (since_at, first_at))
+    return lately > GROWING_RATIO * left_lately and in_all - lately > GROWING_RATIO * max(0, left_before)
+
+
+def _arrivals_since(snapshot: Snapshot, queue: str, ranks: Collection[int], since_at: int) -> float:
+    """Estimate the arrivals. The cap rises only as far as needed, because a higher one takes a thinner sample."""
+    cap = 1_000
+    while (arrivals := snapshot.store.insights.estimate_arrivals(queue, ranks, since_at, cap)) >= cap:
+        cap *= 10
+    return arrivals
+
+
+def _whole_hours_since(snapshot: Snapshot, began_at: int) -> int | None:
+    """Return the first whole hour after a backlog had filled, at most a day ago, or None if that is in the last hour."""
+    since_at = ceil(max(snapshot.now - DAY, began_at + FILL_US + MINUTE) / HOUR) * HOUR
+    return since_at if since_at < snapshot.now - LATE_US else None
+
+
+def _is_shrinking(
+    snapshot: Snapshot, queue: str, late: Sequence[LateTask], throughput: Throughput, since_at: int
+) -> bool:
+    """Return whether more jobs have left the late priorities of a queue since a time than have joined them."""
+    left = _left_since(snapshot, queue, throughput, since_at)
+    if left <= 0:
+        return False
+    enough = ceil(left / SHRINKING_RATIO)
+    return snapshot.store.insights.estimate_arrivals(queue, {one.rank for one in late}, since_at, enough) < enough
+
+
+def _left_since(snapshot: Snapshot, queue: str, throughput: Throughput, since_at: int) -> int:
+    running = [run for run in snapshot.runs if run.queue == queue and run.task not in snapshot.endless_tasks]
+    return max(0, throughput.ended - throughput.prompt + sum(run.ready_at < since_at for run in running))
