@@ -125,11 +125,11 @@ class Celery(celery.Celery):
         return Connection.to(self._relet_adapter.bridge, Transport, kwargs)
 
 
-# Notice Celery's own worker and Beat, which an application may still start in its tests or to drain its broker.
-
-
 class OwnWorkers:
-    """Follows the signals of one application's own workers."""
+    """Follows the signals of one application's own workers.
+
+    An application may still start Celery's own worker and Beat, in its tests or to drain its broker.
+    """
 
     def __init__(self, celery: Any) -> None:
         self._celery = celery

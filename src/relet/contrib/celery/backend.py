@@ -1,4 +1,7 @@
-"""A Celery result backend in Relet's store: `result_backend = "relet"`."""
+"""A Celery result backend in Relet's store: `result_backend = "relet"`.
+
+Waiting for many results puts a load on the store that does not grow with their number.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +32,8 @@ from relet.store.port.adapters import celery_chord_key, counter_key
 
 Key = str | bytes
 """Celery's own keys are bytes. Applications also pass text, which Redis accepts."""
+Meta = dict[str, Any]
+"""A task's state, as Celery's backends return it."""
 
 LAST_POSITION = 2**31
 CALLBACK_SHARE = 10
@@ -295,18 +300,13 @@ def _from_text(text: str) -> bytes:
     return b64decode(require_decrypted(text, "The result"))
 
 
-# Wait for many results in Relet's backend, with a load on the store that does not grow with their number.
-
-
+# ── Waiting for many results ──────────────────────────────────────────────────────────────────────────────────────────
 POLL_US = 50 * MS
 SHORTEST_PAUSE_US = MS
 FRONT = 200
 """Tasks start in order, so each poll reads this many of the first unfinished ones."""
 SWEEP = 1000
 """Each poll also reads this many of the others, in turn."""
-
-Meta = dict[str, Any]
-"""A task's state, as Celery's backends return it."""
 
 
 class Deadline:

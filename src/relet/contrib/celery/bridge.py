@@ -1,4 +1,8 @@
-"""The Relet app of a Celery application, and the adapter's reads and writes in its store."""
+"""The Relet app of a Celery application, and the adapter's reads and writes in its store.
+
+The Celery objects of a process share one Relet app, and with it the connections to their store. Some programs, such as
+Airflow's scheduler, create an object for each task that they send.
+"""
 
 from __future__ import annotations
 
@@ -263,11 +267,7 @@ def _is_installed_in_django() -> bool:
     return any(name.startswith("relet.contrib.django") for name in names)
 
 
-# Let the Celery objects of a process share one Relet app, and with it the connections to their store.
-#
-# Some programs, such as Airflow's scheduler, create an object for each task that they send.
-
-
+# ── Sharing one app in a process ──────────────────────────────────────────────────────────────────────────────────────
 _APPS: WeakKeyDictionary[object, App] = WeakKeyDictionary()
 """The app of each user. An app closes its connections when its last user is gone."""
 _CLOSED: WeakSet[object] = WeakSet()

@@ -176,9 +176,7 @@ def _job_for(bridge: Bridge, message: Message) -> NewJob:
     return replace(build_job(bridge, headers["task"], message), idempotency_key=key)
 
 
-# Take the waiting messages from the broker that a Celery application has left, so that a kill loses none of them.
-
-
+# ── Taking messages from the old broker ───────────────────────────────────────────────────────────────────────────────
 DELIVERY_TIMEOUT_S = 3
 _DELIVERY_COUNT = "x-delivery-count"
 _DELAY_QUEUES = tuple(f"celery_delayed_{level}" for level in range(28))
@@ -207,7 +205,10 @@ class Remainder(NamedTuple):
 
 
 class OldBroker(Protocol):
-    """The part of a broker that a move needs."""
+    """The part of a broker that a move needs.
+
+    Messages are taken in such a way that killing the process loses none of them.
+    """
 
     def count(self, queue: str) -> int:
         """Return the number of messages that wait in a queue, which need not exist."""

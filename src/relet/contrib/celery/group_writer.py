@@ -1,6 +1,10 @@
 """Write the members of a group or chord in batches, so that they share their commits.
 
 Celery sends a group inside one `producer_or_acquire` block, and `application.py` gives each such block a `GroupWriter`.
+
+A group's generator runs between two members, and may commit or roll back. Members that wait for their batch must share
+the fate of the transaction in which they were sent, so the writer is told before that transaction ends or begins a
+savepoint. If its end cannot be watched, they must not wait.
 """
 
 from __future__ import annotations
@@ -239,12 +243,7 @@ def _has_receiver(signal: Any, task: str) -> bool:
     return bool(signal.receivers) and signal.has_listeners(task)
 
 
-# Tell a group's writer before the caller's transaction ends, or begins a savepoint.
-#
-# A group's generator runs between two members, and may commit or roll back. Members that wait for their batch must
-# share the fate of the transaction in which they were sent. If its end cannot be watched, they must not wait.
-
-
+# ── Watching the caller's transaction ─────────────────────────────────────────────────────────────────────────────────
 _KEEPS_WRITES = {"commit": True, "savepoint": True, "rollback": False, "savepoint_rollback": False}
 """The methods of Django's connection to watch. Django has no hook that runs before them."""
 _WATCHERS = "relet_watchers"

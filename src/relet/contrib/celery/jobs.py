@@ -1,4 +1,8 @@
-"""Build the job for a Celery message, with its queue, priority and limits."""
+"""Build the job for a Celery message, with its queue, priority, limits and related ids.
+
+The limit of a Celery task is named after the task. It comes from `rate_limit`, or from an operator. The related ids
+record which chain, group or chord a job belongs to, so that the dashboard can show its relatives.
+"""
 
 from __future__ import annotations
 
@@ -82,9 +86,7 @@ def longest_limit_us(*seconds: object) -> int | None:
     return round(min(max(valid), MAX_US)) if valid else None
 
 
-# The limit of a Celery task, which is named after the task. It comes from `rate_limit`, or from an operator.
-
-
+# ── Limits ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 _SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600}
 
 
@@ -119,9 +121,7 @@ def _limit_name(task: str) -> str:
     return name
 
 
-# Record which chain, group or chord a job belongs to, so that the dashboard can show its relatives.
-
-
+# ── Chains, groups and chords ─────────────────────────────────────────────────────────────────────────────────────────
 Signature = Mapping[str, Any]
 
 

@@ -1,7 +1,8 @@
 """Convert between a Celery message and the arguments of a job.
 
 A JSON message is stored as arguments by name, which can be searched, redacted and edited. Any other message is stored
-whole, and the job's visible arguments are only a preview of it.
+whole, and the job's visible arguments are only a preview of it. Headers that can be derived are left out, and restored
+for the worker.
 """
 
 from __future__ import annotations
@@ -272,12 +273,7 @@ def node_name(worker: str) -> str:
     return worker if "@" in worker else f"celery@{worker}"
 
 
-# Leave out of a stored message the headers that can be derived, and restore them for the worker.
-#
-# Workers of earlier releases restore nothing. Celery reads an empty header and a missing one alike. Without `argsrepr`
-# it shows nothing or the plain `repr` of the arguments, so only a header that equals that `repr` is left out.
-
-
+# ── Headers that can be derived ───────────────────────────────────────────────────────────────────────────────────────
 MAX_REPR_CHARS = 1024
 """Celery's own limit. It also applies to the `repr` of arguments that an operator has edited."""
 
@@ -292,12 +288,19 @@ _CALL = msgspec.json.Decoder(tuple[list[Any], dict[str, Any], msgspec.Raw])
 
 
 def without_empty_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the headers, except for those of Celery's own that have no value."""
+    """Return the headers, except for those of Celery's own that have no value.
+
+    Workers of earlier releases restore nothing, but Celery reads an empty header and a missing one alike.
+    """
     return {name: value for name, value in headers.items() if value is not None or name not in _EMPTY_HEADERS}
 
 
 def remove_reprs(headers: dict[str, Any], body: bytes) -> tuple[str, ...]:
-    """Remove the headers that only repeat the arguments in this JSON body, and return their kinds."""
+    """Remove the headers that only repeat the arguments in this JSON body, and return their kinds.
+
+    Workers of earlier releases restore nothing. Without `argsrepr`, Celery shows nothing or the plain `repr` of the
+    arguments, so only a header that equals that `repr` is left out.
+    """
     args, kwargs, _ = _CALL.decode(body)
     removed: list[str] = []
     for kind, (name, make_repr) in _REPRS.items():

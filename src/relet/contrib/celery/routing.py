@@ -1,4 +1,7 @@
-"""Decide which queues get a message, as RabbitMQ's exchanges would, and find what else RabbitMQ does for an application."""
+"""Decide which queues get a message, as RabbitMQ's exchanges would. Only the sender's own bindings are known.
+
+Whatever else RabbitMQ does for an application is found and reported. Relet imitates none of it.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,7 @@ from relet.introspection.celery import bootsteps, kombu, kombu_common, nodenames
 from relet.logs import get_logger
 from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, warning
 
-# Decide which queues get a message, as RabbitMQ's exchanges would. Only the sender's own bindings are known.
-
-
+# ── Routing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 _NAMED_QUEUE: ContextVar[Any] = ContextVar("relet_celery_named_queue", default=None)
 _WILDCARDS = {"*": r"\.[^.]*", "#": r"(\.[^.]*)*"}
 
@@ -88,9 +89,7 @@ def routed_queue(celery: Any, name: str, call: Call, options: Mapping[str, Any])
     return route["queue"].name if "queue" in route else celery.conf.task_default_queue
 
 
-# Find what RabbitMQ does for an application besides routing within it. Relet imitates none of that.
-
-
+# ── Features of RabbitMQ that do not carry over ───────────────────────────────────────────────────────────────────────
 Options = Mapping[str, Any]
 
 _USE_EXPIRES = "pass expires=, or countdown= where the message expires only to be delayed"

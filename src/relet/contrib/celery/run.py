@@ -1,4 +1,8 @@
-"""Run one job through Celery's own tracer, and translate the outcome for Relet."""
+"""Run one job through Celery's own tracer, and translate the outcome for Relet.
+
+The job is kept in step with the task's result, whichever backend stores it. As in Celery, a signal interrupts the task
+at its soft time limit, or for `revoke(signal=…)`.
+"""
 
 from __future__ import annotations
 
@@ -358,17 +362,16 @@ def _expected(error: BaseException) -> Concluded:
     return Concluded(Outcome(Ended.REJECT, error=describe(error), is_expected=True))
 
 
-# Keep a task's job in step with its result, whichever backend stores that result.
-#
-# Celery has no signal for `update_state`, `forget` or `get`, so the backend's methods are wrapped.
-
-
+# ── Following the task's result ───────────────────────────────────────────────────────────────────────────────────────
 MAX_UNCOMMITTED = 1000
 STATE_CHARS = 100
 
 
 class ResultWatcher(local):
-    """Follows what the application does with results. Each thread sees its own attributes."""
+    """Follows what the application does with results. Each thread sees its own attributes.
+
+    Celery has no signal for `update_state`, `forget` or `get`, so the backend's methods are wrapped.
+    """
 
     def __init__(self, bridge: Bridge) -> None:
         self._bridge = bridge
@@ -456,9 +459,7 @@ def _percent(meta: Any) -> float:
     return 0
 
 
-# Interrupt a task with a signal, as Celery does: at its soft time limit, or for `revoke(signal=…)`.
-
-
+# ── Interrupting a task ───────────────────────────────────────────────────────────────────────────────────────────────
 @contextmanager
 def soft_time_limit(request: Any) -> Generator[None]:
     """Raise `SoftTimeLimitExceeded` in the block at the request's limit. As in Celery, a pool of threads has none.

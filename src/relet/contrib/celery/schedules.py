@@ -1,4 +1,8 @@
-"""Run Celery's periodic tasks: the entries of `beat_schedule`, and schedulers such as django-celery-beat's."""
+"""Run Celery's periodic tasks.
+
+The entries of `beat_schedule` are declared as routines, which follow the code at each deploy. A Celery scheduler, such
+as django-celery-beat's, runs on one worker at a time.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +30,7 @@ from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import SECOND
 from relet.store.jobs.adapters import take_lock
 
-# Declare the entries of `beat_schedule` as routines, which follow the code at each deploy.
-
-
+# ── Entries as routines ───────────────────────────────────────────────────────────────────────────────────────────────
 _DEFAULT_SCHEDULER = "celery.beat:PersistentScheduler"
 _CLEANUP = "celery.backend_cleanup"
 
@@ -106,9 +108,7 @@ def entry_options(celery: Any, fired: Fired | None) -> dict[str, Any]:
     return {**options, "headers": {**options.get("headers", {}), "celery_beat_task": True}}
 
 
-# Run a Celery scheduler, such as django-celery-beat's, on one worker at a time.
-
-
+# ── Celery's schedulers ───────────────────────────────────────────────────────────────────────────────────────────────
 LOCK_US = 15 * SECOND
 """How long the other workers wait before they replace a scheduler that has died."""
 MAX_PAUSE_SECONDS = 5

@@ -112,15 +112,16 @@ def repeating(name: str, step: Callable[[], float], finish: Callable[[], None] =
         thread.join()
 
 
-# Tell Celery about jobs that have ended outside their task, for example by a cancel or a timeout.
-
-
+# ── Reporting ended jobs ──────────────────────────────────────────────────────────────────────────────────────────────
 HOLD_US = 30 * SECOND
 """The time after which a report is repeated, if its worker has died or the result backend has failed."""
 
 
 def report_next_ending(bridge: Bridge, hostname: str, call: Callable[[Callable[[], None]], None]) -> bool:
-    """Report the end of one job, through `call`. Return False if none is waiting."""
+    """Report the end of one job, through `call`. Return False if none is waiting.
+
+    This tells Celery about jobs that have ended outside their task, for example by a cancel or a timeout.
+    """
     job_id = bridge.change(lambda store: store.take_end_notice(bridge.celery.tasks, HOLD_US))
     if job_id is None:
         return False

@@ -1,4 +1,7 @@
-"""A kombu transport that only publishes. It turns each task message into a job."""
+"""A kombu transport that only publishes, and its connection. It turns each task message into a job.
+
+The connection needs no connecting, but a caller who asks for that learns whether the store answers.
+"""
 
 from __future__ import annotations
 
@@ -174,9 +177,6 @@ def _refuse_unless_event(conf: Any, exchange: str) -> None:
             "Relet takes only Celery tasks, with task_protocol = 2. This message was not sent. For other messages, open "
             "a kombu.Connection to your broker."
         )
-
-
-# A kombu connection to Relet. It needs no connecting, but a caller who asks for that learns whether the store answers.
 
 
 class Connection(kombu.Connection):

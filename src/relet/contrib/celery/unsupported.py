@@ -16,9 +16,7 @@ from relet.introspection.celery import own_control_commands, own_receivers, sche
 from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, note, warning
 from relet.store.external_tx.django import has_django
 
-# Find the parts of Celery that an application uses, and that Relet or its worker does not support.
-
-
+# ── What Relet or its worker does not support ─────────────────────────────────────────────────────────────────────────
 USE_OWN_WORKER = "run `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
 _USE_OWN_BEAT = "run `celery beat` and `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
 _EVENTS = "Celery's events are not sent, so Flower shows nothing", f"use relet web, or {USE_OWN_WORKER}"
@@ -174,15 +172,13 @@ def _is_custom(schedule: object) -> bool:
     return isinstance(schedule, schedules.BaseSchedule) and not is_standard and type(schedule).__name__ != "clocked"
 
 
-# Find what an application may get wrong because Relet is its broker, whichever worker runs its tasks.
-
-
+# ── Pitfalls under every worker ───────────────────────────────────────────────────────────────────────────────────────
 _LOCKING_PACKAGES = ("celery_once", "celery_singleton")
 """The add-ons that take a lock in `.delay()`, and release it only when the task ends."""
 
 
 def find_pitfalls(bridge: Bridge) -> Findings:
-    """Report each pitfall, with what to do instead."""
+    """Report what the application may get wrong because Relet is its broker, with what to do instead."""
     databases = _joined_databases(bridge)
     tasks = bridge.celery.tasks
     if databases and (names := sorted(n for n, task in tasks.items() if _locks(task) and bridge.joins_transaction(n))):

@@ -1,6 +1,7 @@
 """The store calls that the `Consumer` state machine requests and `ConsumerThread` performs, and their results.
 
-These classes only hold values.
+The requests and results only hold values. `Bisection` decides what to save next after the store has rejected a
+transaction. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -254,20 +255,8 @@ def sort_by_answer(
     return refused, unsuccessful, len(settles) - len(refused) - len(unsuccessful) - repeated
 
 
-# Find the one job result (`Settle`) that makes the store reject a transaction, so that the others can be saved.
-#
-# The results of a rejected transaction are split in halves and retried, until the bad one is alone. What happens next
-# depends on why the store rejects it:
-#
-# - If the store rejects its data twice, a simplified copy is tried, without the return value and with ASCII-only error
-#   text. If the store accepts the copy, the data was at fault, and the job counts as failed.
-# - If the store rejects the copy too, the store is at fault. The original result is kept and retried later.
-# - If the reason is not the data at all, the result is also kept and retried later.
-#
-# This module does no I/O.
-
-
-TRIES = 2
+# ── Retrying a rejected transaction ───────────────────────────────────────────────────────────────────────────────────
+TRIES_BEFORE_SIMPLIFYING = 2
 RETRY_DELAY_US = 30 * SECOND
 
 
@@ -288,7 +277,16 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Bisection:
-    """Finds the job result that made a batched write fail, by saving the results in ever smaller groups."""
+    """Finds the one job result (`Settle`) that makes the store reject a transaction, so that the others can be saved.
+
+    The results of a rejected transaction are split in halves and retried, until the bad one is alone. What happens next
+    depends on why the store rejects it:
+
+    - If the store rejects its data twice, a simplified copy is tried, without the return value and with ASCII-only
+      error text. If the store accepts the copy, the data was at fault, and the job counts as failed.
+    - If the store rejects the copy too, the store is at fault. The original result is kept and retried later.
+    - If the reason is not the data at all, the result is also kept and retried later.
+    """
 
     def __init__(self) -> None:
         self._parts: deque[Part] = deque()
@@ -334,7 +332,7 @@ class Bisection:
             for half in (part.settles[middle:], part.settles[:middle]):
                 self._parts.appendleft(Part(part.session_id, half))
             return None
-        if part.original is None and part.tries + 1 < TRIES:
+        if part.original is None and part.tries + 1 < TRIES_BEFORE_SIMPLIFYING:
             self._parts.append(replace(part, tries=part.tries + 1))
             return None
         if not is_data_error or part.original is not None or _simplified(culprit) == culprit:

@@ -1,4 +1,7 @@
-"""Decide when a worker next tries to claim jobs, and when it saves the results of finished ones."""
+"""Decide when a worker next tries to claim jobs, and when it saves the results of finished ones.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,7 @@ from relet.job.state import State
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, Rng
 from relet.work.claiming.config import WorkerConfig
 
-# Decide when a worker next tries to claim jobs.
-#
-# It claims immediately while there is work. Otherwise it polls at growing intervals, or claims when the store's
-# notifier wakes it. This module does no I/O.
-
-
+# ── When to claim ─────────────────────────────────────────────────────────────────────────────────────────────────────
 FIRST_POLL_US = 5 * MS
 SLOW_POLL_US = 40 * MS
 """The polling interval while all workers poll, so that the application's commits need not notify them."""
@@ -39,7 +37,11 @@ NOTIFIED_HAND_OVER_US = 5 * MS
 
 
 class PollTimer:
-    """Decides when a worker next polls for jobs. `exhausted` is True if the last poll found fewer than requested."""
+    """Decides when a worker next polls for jobs. `exhausted` is True if the last poll found fewer than requested.
+
+    The worker claims immediately while there is work. Otherwise it polls at growing intervals, or claims when the
+    store's notifier wakes it.
+    """
 
     def __init__(self, poll_us: int, rng: Rng) -> None:
         self.exhausted = False
@@ -117,18 +119,7 @@ class PollTimer:
         self._last_claim_at = now
 
 
-# Decide when a worker saves the results of finished jobs, so that several can share one transaction.
-#
-# A result normally waits up to 2 ms for other results. Two further rules save more transactions:
-#
-# - If a worker with low concurrency has a backlog, it waits for all the jobs that it has just started. One transaction
-#   then saves all their results and claims the next jobs.
-# - If jobs arrive in a steady stream, a successful result waits ("lingers") until the next job arrives. One transaction
-#   then saves the result and claims that job. A result never waits like this if anything depends on it.
-#
-# This module does no I/O.
-
-
+# ── When to save results ──────────────────────────────────────────────────────────────────────────────────────────────
 MAX_SETTLE_DELAY_US = 2 * MS
 """The longest time that a finished run's outcome waits to be written in one transaction with other outcomes."""
 
@@ -157,7 +148,15 @@ _ADAPTED = int(Flag.REPORTS_END)
 
 
 class SettleTimer:
-    """Decides when a worker saves the results of finished jobs, so that several can share one transaction."""
+    """Decides when a worker saves the results of finished jobs, so that several can share one transaction.
+
+    A result normally waits up to 2 ms for other results. Two further rules save more transactions:
+
+    - If a worker with low concurrency has a backlog, it waits for all the jobs that it has just started. One
+      transaction then saves all their results and claims the next jobs.
+    - If jobs arrive in a steady stream, a successful result waits ("lingers") until the next job arrives. One
+      transaction then saves the result and claims that job. A result never waits like this if anything depends on it.
+    """
 
     def __init__(self, config: WorkerConfig) -> None:
         self._batch_size = max(1, config.max_claims_per_turn // 4)

@@ -1,4 +1,8 @@
-"""Run the jobs of chunk tasks: hold them until their chunk starts, call the function, and give each item its outcome."""
+"""Run the jobs of chunk tasks: hold them until their chunk starts, call the function, and give each item its outcome.
+
+Each item is an ordinary run in `Runner.runs` from its claim on, so it is cancelled, fenced and timed like any other.
+The calls themselves run on the event loop or in the thread pool.
+"""
 
 from __future__ import annotations
 
@@ -33,12 +37,8 @@ from relet.work.claiming.breakers import FAILED
 from relet.work.registry import RegisteredTask
 from relet.work.runs.run import Executor, Run, RunTimer
 
-# The executor for the jobs of chunk tasks. It holds them until their chunk starts, and then makes the chunk's calls.
-#
-# Each item is an ordinary run in `Runner.runs` from its claim on, so it is cancelled, fenced and timed like any other.
-# The calls themselves run on the event loop or in the thread pool.
 
-
+# ── Holding items and starting chunks ─────────────────────────────────────────────────────────────────────────────────
 class ItemRunner(Protocol):
     """The parts of `Runner` that chunks use."""
 
@@ -177,9 +177,7 @@ class _RunningChunk:
         return True
 
 
-# One call of a chunk task's function, and the outcomes that it gives to its items.
-
-
+# ── One call and the outcomes of its items ────────────────────────────────────────────────────────────────────────────
 _RUN_ALONE = Outcome(
     Ended.RELEASE, error="its chunk ran into its timeout, so it now runs alone", option_changes={"alone": True}
 )
@@ -366,9 +364,7 @@ class _ChunkContext(Context):
         return str(uuid5(UUID(int=0), b"".join(self._job_ids).hex()))
 
 
-# Warn once for each chunk task if a header or a tag keeps its items from sharing calls.
-
-
+# ── Warning of items that cannot share calls ──────────────────────────────────────────────────────────────────────────
 SINGLE_CALLS_TO_WARN = 10
 """How many calls in a row must have had one item because of a header or a tag."""
 
@@ -382,7 +378,10 @@ class _Streak(NamedTuple):
 
 
 class SeparationWarning:
-    """Watches the chunks that start. Only one thread may use it."""
+    """Warns once for each chunk task if a header or a tag keeps its items from sharing calls.
+
+    It watches the chunks that start. Only one thread may use it.
+    """
 
     def __init__(self, emit: Emitter) -> None:
         self._emit = emit

@@ -1,4 +1,7 @@
-"""Report how runs have ended, and what they have used."""
+"""Emit the events of runs that did not succeed, and log the usage and costs that runs report.
+
+Starts and successes are reported by `activity_log.py`.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +20,6 @@ from relet.runtime.events import Emitter
 from relet.store.port.flows import StepRecord
 from relet.store.port.values import JobUsage
 from relet.work.claiming.actions import TurnSummary
-
-# Emit the events of runs that did not succeed. Starts and successes are reported by `activity_log.py`.
-
 
 _EVENTS = {State.DEAD: "job.dead", State.CANCELLED: "job.cancelled", State.READY: "job.released"}
 
@@ -94,15 +94,13 @@ def _traceback_in(stack: str) -> str:
     return "" if stack.startswith(RESULT_PREFIX) else stack
 
 
-# Sum up the usage and costs that each run reports, and log them with the worker's total when the run ends.
-#
-# These sums are only for the log. The store keeps its own permanent sums for all workers.
-
-
 class UsageTotals:
     """Totals of what jobs report spending, such as tokens or money, per running job and for the whole worker.
 
     Amounts are kept by unit, as integer multiples of 10^-12. Thread-safe.
+
+    A run's sums are logged with the worker's total when the run ends. They are only for the log: the store keeps its
+    own permanent sums for all workers.
     """
 
     def __init__(self, emit: Emitter) -> None:

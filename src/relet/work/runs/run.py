@@ -53,6 +53,8 @@ from relet.work.runs.pace import Pace
 _LOG = get_logger("relet.results")
 _NO_KEYWORDS: Mapping[str, Any] = MappingProxyType({})
 _SUCCESS = Ended.SUCCESS
+REASON_CHARS = 4_000
+LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
 
 
 class Executor(Protocol):
@@ -554,16 +556,14 @@ class NullExecutor:
         return False
 
 
-# Put a job under the limits that its task declares, if it was enqueued without them.
-#
-# That happens if the sender did not have the task's code, or had a version from before the limit was added. It also
-# happens to every job of a Celery task that only an operator has limited.
-
-
+# ── Limits that a job lacks ───────────────────────────────────────────────────────────────────────────────────────────
 def outcome_if_limits_missing(task: AnyTask, claim: Claim, options: Options) -> Outcome | None:
     """Return the outcome that adds the task's missing limits to the job and requeues it, or None if it has them all.
 
     Limits are only ever added, so workers with different versions of the task cannot pass a job back and forth.
+
+    A job lacks a limit if its sender did not have the task's code, or had a version from before the limit was added. So
+    does every job of a Celery task that only an operator has limited.
     """
     present = {name for name, _, _ in options.gates}
     missing = [limit for limit in task._spec.limits if limit.limit.name not in present]
@@ -598,11 +598,7 @@ def _request_of(limit: TaskLimit, task: AnyTask, arguments: Mapping[str, Any]) -
         return limit.limit.name, "", 1
 
 
-# Convert a task's errors and control exceptions (`Snooze`, `Reject` and so on) into the `Outcome` of its run.
-
-
-REASON_CHARS = 4_000
-LEASE_LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
+# ── Outcomes of errors and control exceptions ─────────────────────────────────────────────────────────────────────────
 
 
 def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:

@@ -41,6 +41,14 @@ from relet.work.system.task_lookup import import_location
 
 KILL_WAIT_US = 5 * SECOND
 """How long to wait for a killed child process to exit."""
+_PASSED = Outcome(Ended.SUCCESS)
+_LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
+_SUCCESS = Ended.SUCCESS
+_SHOW = WriteMode.SHOW
+_TASK_AND_COUNTERS = attrgetter("task", "counters")
+_KEY = attrgetter("key")
+_BATCH = int(Flag.BATCH)
+_WAIT = Ended.WAIT
 
 
 class Executors(NamedTuple):
@@ -501,25 +509,11 @@ class Runner:
         return self.open_effects(session_id, mark)
 
 
-_PASSED = Outcome(Ended.SUCCESS)
-_LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
-_SUCCESS = Ended.SUCCESS
-_SHOW = WriteMode.SHOW
-_TASK_AND_COUNTERS = attrgetter("task", "counters")
-_KEY = attrgetter("key")
-
-
 def _no_effects(_session_id: bytes, _mark: RunMark) -> EffectsTransaction:
     raise UsageError("ctx.transaction() is not available, because this job runs without a connection to a database.")
 
 
-# Tell running flows whether the store has saved their steps.
-#
-# Saving a step or a job's result may also allow a suspended flow to resume. This module then notifies the worker.
-
-
-_BATCH = int(Flag.BATCH)
-_WAIT = Ended.WAIT
+# ── Acknowledging the steps of flows ──────────────────────────────────────────────────────────────────────────────────
 
 
 def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], answers: Sequence[Recorded] = ()) -> None:

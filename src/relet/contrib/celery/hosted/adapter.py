@@ -1,4 +1,4 @@
-"""The adapter of an application that has Relet's loader."""
+"""The adapter of an application that has Relet's loader, with the heartbeat of its Beat and a check of its brokers."""
 
 from __future__ import annotations
 
@@ -74,13 +74,11 @@ class HostedAdapter(CeleryAdapter):
             super().on_event(event, **fields)
 
 
-# Record that Celery's own Beat is alive, so that an alert can report when it has stopped.
-
-
 class BeatHeartbeat:
-    """Writes the record from a thread, because Beat may sleep for minutes and must not wait for the store.
+    """Records that Celery's own Beat is alive, so that an alert can report when it has stopped.
 
-    The thread ends when a tick is overdue, so a Beat that hangs counts as stopped. The next tick starts it again.
+    A thread writes the record, because Beat may sleep for minutes and must not wait for the store. The thread ends when
+    a tick is overdue, so a Beat that hangs counts as stopped. The next tick starts it again.
     """
 
     def __init__(self, bridge: Bridge, clock: Clock) -> None:
@@ -120,11 +118,11 @@ class BeatHeartbeat:
                 get_logger("relet.celery").exception("Beat cannot record that it is alive, and will keep trying")
 
 
-# Notice Celery objects that were meant for different brokers, although the loader sends all their tasks to Relet.
-
-
 def find_other_brokers(loader: object) -> Findings:
-    """Report it if the Celery objects with this loader name more than one broker."""
+    """Report it if the Celery objects with this loader name more than one broker.
+
+    The loader sends all their tasks to Relet, whichever broker they were meant for.
+    """
     switched = [each for each in applications() if each.loader_cls == loader]
     named = sorted({(broker, each.main or "__main__") for each in switched if (broker := _broker_of(each))})
     if len({broker for broker, _ in named}) > 1:

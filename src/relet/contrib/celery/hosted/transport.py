@@ -1,6 +1,10 @@
 """The kombu transport under the loader. Besides sending tasks, it carries control commands and events.
 
 Tasks reach Celery's worker through `run.py` instead. From here, the worker learns only which queues to serve.
+
+Commands, their replies and events are broadcast as values in the store that expire. A topic is a key with one field for
+each batch of messages. The field holds only the batch's id, so that a subscriber reads each batch once, however often
+it polls.
 """
 
 from __future__ import annotations
@@ -27,6 +31,11 @@ from relet.store.db.db_connection import SqlScript
 from relet.store.jobs.adapters import put_value
 
 REPLY_POLL_SECONDS = 0.05
+KEEP_US = 10 * SECOND
+POLL_SECONDS = 0.2
+
+Broadcast = dict[str, Any]
+"""A message in the form of kombu's virtual transports."""
 
 
 def connect(bridge: Bridge, options: Mapping[str, Any]) -> Connection:
@@ -188,17 +197,7 @@ def _only_tasks(queue: str) -> UsageError:
     )
 
 
-# Carry Celery's control commands, their replies and its events, as values in the store that expire.
-#
-# A topic is a key with one field for each batch of messages. The field holds only the batch's id, so that a subscriber
-# reads each batch once, however often it polls.
-
-
-KEEP_US = 10 * SECOND
-POLL_SECONDS = 0.2
-
-Broadcast = dict[str, Any]
-"""A message in the form of kombu's virtual transports."""
+# ── Broadcasts in the store ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 def publish(bridge: Bridge, topic: str, messages: Sequence[Broadcast]) -> None:
