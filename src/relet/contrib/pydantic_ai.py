@@ -289,13 +289,7 @@ def _current_flow() -> AsyncFlow | None:
     return context if isinstance(context, AsyncFlow) else None
 
 
-# Save the details of a model provider's error with the flow step that failed, and rebuild the error from them.
-#
-# Relet saves only the class name, message and traceback of a step's error. But pydantic-ai and the flow's code need the
-# real exception, with attributes such as `status_code`, each time the flow resumes. The class and attributes are
-# therefore added to the error as an exception note, which becomes the last line of the saved traceback.
-
-
+# ── Saving and rebuilding a provider's error ──────────────────────────────────────────────────────────────────────────
 _NOTE_CHARS = 12_000
 """The size limit, in characters, for the error details that are appended to a traceback.
 
@@ -314,7 +308,9 @@ def provider_errors(error: BaseException) -> list[ModelAPIError]:
 def add_details(error: BaseException) -> None:
     """Attach a model provider error's class and attributes as an exception note, so that `rebuild` can restore it.
 
-    Other errors are left unchanged.
+    Relet saves only the class name, message and traceback of a step's error. But pydantic-ai and the flow's code need
+    the real exception, with attributes such as `status_code`, each time the flow resumes. The note becomes the last
+    line of the saved traceback. Other errors are left unchanged.
     """
     members = provider_errors(error)
     if not members:

@@ -1,4 +1,8 @@
-"""Name an agent's runs, steps and tool calls by their position in the flow, and derive idempotency keys from that."""
+"""Name an agent's runs, steps and tool calls by their position in the flow, and derive idempotency keys from that.
+
+A resumed flow finds its saved results by these names and keys. Flows in flight depend on them, so they must not change
+from one release to the next.
+"""
 
 from __future__ import annotations
 
@@ -34,11 +38,7 @@ from relet.work.flows.journal import Journal
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.tries import StepTry, fits_into_memo, save_memo, saved_memos
 
-# Name an agent's runs and steps by their position in the flow, so that a resumed flow finds their saved results.
-#
-# Flows in flight depend on these names and keys, so they must not change from one release to the next.
-
-
+# ── Positions in a flow ───────────────────────────────────────────────────────────────────────────────────────────────
 _MODEL_OPERATIONS = (
     durable.ModelRequestId,
     durable.ModelCompactMessagesId,
@@ -162,15 +162,7 @@ def digest(value: object) -> str:
     return blake2b(json.dumps(without_timestamps, sort_keys=True).encode(), digest_size=8).hexdigest()
 
 
-# Give an idempotency key to each tool call of an agent that runs inside a step, such as a delegated agent.
-#
-# Such an agent is tried again as a whole. A call's key depends on its position, and not on its arguments, which a model
-# may word differently the next time. For a position to mean the same call in each try, every response that calls tools
-# is saved before they run, and later tries get the saved responses.
-#
-# The tools themselves do run again. Skipping them would lose the writes that were rolled back with the step.
-
-
+# ── Keys of an agent that runs inside a step ──────────────────────────────────────────────────────────────────────────
 _SHARED_IN_JOB = (
     "Several tool calls of an agent have read the same idempotency key, which is the job's, so a service may ignore all "
     "but the first. Run the agent in a flow, where each call has a key of its own, or add something like the order's id."
@@ -211,7 +203,14 @@ def default_run_id(context: Context) -> str:
 
 
 class InnerRun:
-    """An agent run inside a step."""
+    """An agent run inside a step, such as that of a delegated agent. It gives each tool call an idempotency key.
+
+    Such an agent is tried again as a whole. A call's key depends on its position, and not on its arguments, which a
+    model may word differently the next time. For a position to mean the same call in each try, every response that
+    calls tools is saved before they run, and later tries get the saved responses.
+
+    The tools themselves do run again. Skipping them would lose the writes that were rolled back with the step.
+    """
 
     def __init__(self, step: StepTry, agent: str, ctx: RunContext[Any]) -> None:
         self.run_id = ctx.run_id

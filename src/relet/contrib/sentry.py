@@ -269,9 +269,7 @@ def _filter_log_events(app: App) -> None:
         ignore("django_tasks")
 
 
-# Start Sentry spans and pass a Sentry trace through a job, with either version 2 or version 3 of the SDK.
-
-
+# ── Spans and traces, in versions 2 and 3 of the SDK ──────────────────────────────────────────────────────────────────
 _TRACE = "sentry-trace"
 _BAGGAGE = "sentry-baggage"
 """The key under which Sentry's `baggage` header is stored with a job. The key "baggage" is taken by OpenTelemetry."""

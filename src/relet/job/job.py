@@ -1,4 +1,7 @@
-"""The core job types: a new job, its options, a worker's claim on it, and its counters of attempts and crashes."""
+"""The core job types: a new job, its options, a worker's claim on it, and its counters of attempts and crashes.
+
+Priorities and the stored form of a job's trace context are also defined here.
+"""
 
 import re
 from collections.abc import Callable, Mapping
@@ -519,9 +522,7 @@ def options_of(text: str | None) -> Options:
         return _DEFAULT
 
 
-# Job priorities. Within a queue, the ready job with the highest number runs first.
-
-
+# ── Priorities ────────────────────────────────────────────────────────────────────────────────────────────────────────
 LOW = 0
 NORMAL = 1
 HIGH = 2
@@ -539,7 +540,10 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,5}", re.ASCII)
 
 
 def to_priority(priority: Priority) -> int:
-    """Convert a priority to its number. Raises `UsageError` for an unknown name or a number that exceeds 16 bits."""
+    """Convert a priority to its number. Raises `UsageError` for an unknown name or a number that exceeds 16 bits.
+
+    Within a queue, the ready job with the highest number runs first.
+    """
     number = _number(priority)
     if number is None or not LOWEST <= number <= HIGHEST:
         raise invalid_value(
@@ -566,14 +570,13 @@ def _number(priority: object) -> int | None:
     return _NUMBERS[text] if text in _NUMBERS else int(text) if _INTEGER.fullmatch(text) else None
 
 
-# The stored form of a job's trace context: a JSON object of the fields that tracing libraries propagate.
-
-
+# ── Trace context ─────────────────────────────────────────────────────────────────────────────────────────────────────
 DELAYED = "relet-later"
 """The field in a job's trace context that is set if the job was enqueued to run later instead of at once."""
 
 
 def encode_trace(fields: Mapping[str, str]) -> str:
+    """Return the stored form of a trace context: a JSON object of the fields that tracing libraries propagate."""
     return msgspec.json.encode(fields).decode()
 
 

@@ -6,6 +6,8 @@ the task is defined.
 Different arguments must never produce the same key by accident, because a job would be dropped as a duplicate. A
 template must therefore have a separator between its fields, and that separator is escaped inside values. Values with no
 unambiguous text form (None, "", a float, a list) are refused.
+
+The search terms of a job's arguments and the digests of idempotency keys are also built here.
 """
 
 from __future__ import annotations
@@ -330,11 +332,12 @@ def _shorten(key: str) -> str:
     return f"{encoded[: KEY_BYTES - _DIGEST_CHARS - 1].decode(errors='ignore')}~{digest}"
 
 
-# Searchable arguments, by which a job can be found even if its arguments are encrypted. This module does no I/O.
-
-
+# ── Searchable arguments ──────────────────────────────────────────────────────────────────────────────────────────────
 def searchable(given: Sequence[str], signature: inspect.Signature, task: str) -> tuple[str, ...]:
-    """Validate a task's searchable argument paths, such as "user.id", against its signature. Raises DefinitionError."""
+    """Validate a task's searchable argument paths, such as "user.id", against its signature. Raises DefinitionError.
+
+    A job can be found by these arguments even if its arguments are encrypted.
+    """
     paths = (given,) if isinstance(given, str) else tuple(given)
     for path in paths:
         KeyTemplate.parse(f"{{{path}}}", signature, task)
@@ -352,9 +355,7 @@ def terms_of(args: str, paths: Sequence[str]) -> Iterator[str]:
             yield f"{path}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
 
 
-# Check and hash the idempotency keys with which callers make an enqueue or an event safe to repeat.
-
-
+# ── Idempotency keys, which make an enqueue or an event safe to repeat ────────────────────────────────────────────────
 IdempotencyKey = str | int | UUID
 
 

@@ -2,6 +2,10 @@
 
 A job lists the labels that it requires, and runs only on a worker that offers all of them. Values may be text, integers
 or booleans. They are converted to text, so 1 equals "1" and True equals "true".
+
+A flow's version is stored as one of its job's requirements, such as `relet_version=shop.order:2`. A worker offers the
+versions from 2 up to its own. Code that is older than the code that began the flow, and earlier releases of Relet,
+therefore never claim it. A flow without such a requirement has version 1.
 """
 
 from __future__ import annotations
@@ -99,13 +103,7 @@ def _canonical(key: str, value: object) -> str:
     )
 
 
-# Keep a flow away from code that is older than the code that began it.
-#
-# A flow's version is stored as one of its job's requirements, such as `relet_version=shop.order:2`. A worker offers the
-# versions from 2 up to its own. Older code, and earlier releases of Relet, therefore never claim the flow. A flow
-# without such a requirement has version 1.
-
-
+# ── Flow versions ─────────────────────────────────────────────────────────────────────────────────────────────────────
 VERSION_PREFIX = "relet_version="
 
 MAX_VERSION = 1_000

@@ -23,9 +23,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.state import State
 from relet.runtime.clock import Rng
 
-# The retry policy, which decides whether and when a failed job runs again.
-
-
+# ── The retry policy ──────────────────────────────────────────────────────────────────────────────────────────────────
 Backoff = Literal["exp", "fixed", "linear"] | Sequence[Duration] | Callable[[int], Duration]
 
 
@@ -104,6 +102,7 @@ class Retry:
         return full - rng.randint(0, full // 2) if self.jitter else full
 
 
+# ── The next state of a job ───────────────────────────────────────────────────────────────────────────────────────────
 class DeadReason(StrEnum):
     """The reason why a job became a dead letter."""
 

@@ -228,9 +228,7 @@ class _TemplateValues:
         }
 
 
-# The level and the wording of the log line for each event.
-
-
+# ── The level and wording of each event ───────────────────────────────────────────────────────────────────────────────
 MESSAGES: dict[str, tuple[int, str]] = {
     "worker.started": (logging.INFO, "worker {worker} is ready"),
     "worker.draining": (logging.INFO, "draining: claiming no new jobs, {busy} still running"),

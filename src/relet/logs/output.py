@@ -1,7 +1,10 @@
-"""Write log lines without ever blocking the thread that logs.
+"""Format log lines, and write them without ever blocking the thread that logs.
 
 Lines wait in a bounded queue for a background thread, so that a full pipe or a closed terminal cannot delay the renewal of a
 lease. Lines that do not fit are dropped, and their number is logged later.
+
+There are two formats: `pretty` for reading, and `json` for programs. Both redact secrets from every record. Relet's
+loggers already do so, but the application's own loggers do not.
 """
 
 from __future__ import annotations
@@ -180,12 +183,7 @@ class LineHandler(logging.Handler):
         self._stream.flush()
 
 
-# The two log formats: `pretty` for reading, and `json` for programs.
-#
-# Both formats redact secrets from every record. Relet's loggers already do so, but the application's own loggers do
-# not.
-
-
+# ── The formats ───────────────────────────────────────────────────────────────────────────────────────────────────────
 JobContext = Callable[[], Mapping[str, object]]
 """A function that returns the job, attempt and worker of the currently running code, to add to its log lines."""
 

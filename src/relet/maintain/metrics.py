@@ -1,4 +1,7 @@
-"""A worker's periodic monitoring work: save its statistics, record the queue lengths, and run the health checks."""
+"""A worker's periodic monitoring work: save its statistics, record the queue lengths, and run the health checks.
+
+The worker also records when the PostgreSQL servers were last healthy, and the periods in which it could not work.
+"""
 
 from __future__ import annotations
 
@@ -200,16 +203,14 @@ class PublishCounts(msgspec.Struct):
         return None
 
 
-# Periodically record when the PostgreSQL servers were last healthy.
-#
-# This is done only if the database URL lists several servers, such as a primary and its replicas.
-
-
+# ── The health of the PostgreSQL servers ──────────────────────────────────────────────────────────────────────────────
 class RecordNodeHealth:
     """Record when the PostgreSQL servers were last healthy, so that Relet can report how long one has been down.
 
     PostgreSQL does not keep that time. One process checks the servers on behalf of all others. It does so in a separate
     thread, because connecting to a server that is down may block until a timeout.
+
+    This is done only if the database URL lists several servers, such as a primary and its replicas.
     """
 
     name = "record node health"
@@ -244,12 +245,7 @@ def node_health_tasks(open_store: Callable[[], Store], url: str) -> list[RecordN
     return [RecordNodeHealth(open_store, url)] if is_postgres(url) and has_several_nodes(url) else []
 
 
-# Track the periods in which this process was alive but could not work.
-#
-# That happens when the process is suspended, or when it cannot write to the store. To other workers, it looks as if no
-# worker had been running. Only this process knows the real cause, so it records the cause in the store afterwards.
-
-
+# ── Downtime of this process ──────────────────────────────────────────────────────────────────────────────────────────
 MIN_DOWNTIME_US = 5 * SECOND
 """Interruptions that are shorter than this are ignored."""
 
@@ -270,9 +266,10 @@ class _Span(NamedTuple):
 
 
 class DowntimeTracker:
-    """Detects when this process was suspended or could not write to the store.
+    """Detects when this process was alive, but was suspended or could not write to the store.
 
-    It uses a clock that keeps counting while the host sleeps.
+    To other workers, it looks as if no worker had been running. Only this process knows the real cause, so it records
+    the cause in the store afterwards. It uses a clock that keeps counting while the host sleeps.
     """
 
     def __init__(

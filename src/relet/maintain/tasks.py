@@ -1,6 +1,6 @@
 """The `MaintenanceTask` protocol, and the core maintenance tasks.
 
-They requeue the jobs of dead workers, make scheduled jobs ready, and repair stuck jobs.
+They requeue the jobs of dead workers, make scheduled jobs ready, repair stuck jobs, and delete old jobs and records.
 """
 
 from __future__ import annotations
@@ -434,9 +434,7 @@ def report_reclaimed(ended: Sequence[Reclaimed], cause: str, notify_work: Notify
         notify_work(again=True)
 
 
-# The maintenance tasks that delete old jobs and access records.
-
-
+# ── Deleting old jobs and access records ──────────────────────────────────────────────────────────────────────────────
 IDEMPOTENCY_KEEP_US = 7 * DAY
 """The time for which the idempotency keys of requests are kept."""
 MAX_PASS_BATCHES = 1_000

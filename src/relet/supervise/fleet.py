@@ -2,6 +2,8 @@
 
 A program runs as one or more instances. Each instance has a `Slot`, a state machine that decides when to start and stop
 its process. This module carries out those decisions, and tells the `Slot` what happens to the process.
+
+It also tracks rolling reloads, and measures the memory and CPU time of each process.
 """
 
 from __future__ import annotations
@@ -468,13 +470,13 @@ def _usage_sample(before: UsageSample | None, current_usage: ProcessUsage, now: 
     )
 
 
-# Track a rolling reload, which replaces the supervised processes one or a few at a time.
-#
-# The reload is aborted as soon as a new process fails to become ready. This module does no I/O.
-
-
+# ── Rolling reloads ───────────────────────────────────────────────────────────────────────────────────────────────────
 class RollingReload:
-    """The progress of a rolling reload. It chooses the next process to replace, and records each result."""
+    """The progress of a rolling reload. It chooses the next process to replace, and records each result.
+
+    It replaces the supervised processes one or a few at a time, and is aborted as soon as a new process fails to become
+    ready. This class does no I/O.
+    """
 
     def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
         """Prepare a rolling reload of supervised processes.
@@ -519,9 +521,7 @@ class RollingReload:
             self.error = f"{name}: {error}{skipped}"
 
 
-# Measure the memory and CPU time that a process and its descendants use.
-
-
+# ── Memory and CPU time ───────────────────────────────────────────────────────────────────────────────────────────────
 OOM_COUNTER_FILES = ("/sys/fs/cgroup/memory.events", "/proc/vmstat")
 """The files in which the kernel counts out-of-memory kills, first for the container and then for the host."""
 

@@ -301,13 +301,7 @@ def slot_info(fleet: Fleet, slot: Slot) -> SlotInfo:
     )
 
 
-# Decide how many worker processes a program needs for its load. This module does no I/O and uses monotonic time.
-#
-# The supervisor does not read the store, so it asks one of the program's workers to estimate the needed number. It
-# scales up at once. It scales down only after fewer workers would have been enough for a whole cool-down period, so
-# that the number does not oscillate. Kubernetes calls this a stabilization window.
-
-
+# ── Autoscaling ───────────────────────────────────────────────────────────────────────────────────────────────────────
 ESTIMATE_INTERVAL_US = 5 * SECOND
 """The interval between two requests for an estimate of the needed number of workers."""
 
@@ -337,7 +331,12 @@ class WorkerEstimate(NamedTuple):
 
 
 class Scaler:
-    """The autoscaling state of one worker program."""
+    """Decides how many worker processes one program needs for its load. It does no I/O and uses monotonic time.
+
+    The supervisor does not read the store, so it asks one of the program's workers to estimate the needed number. It
+    scales up at once. It scales down only after fewer workers would have been enough for a whole cool-down period, so
+    that the number does not oscillate. Kubernetes calls this a stabilization window.
+    """
 
     def __init__(self) -> None:
         self._request_number = 0

@@ -65,7 +65,7 @@ _NOT_NEEDED = {
     "user": "run the supervisor as that user",
     "uid": "run the supervisor as that user",
 }
-_LINE = re.compile(r"([A-Za-z0-9_-]+):\s*(\S.*)")
+_PROCFILE_LINE = re.compile(r"([A-Za-z0-9_-]+):\s*(\S.*)")
 _SHELL_WORDS = frozenset(
     {
         "exec",
@@ -358,6 +358,7 @@ def _env_value(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value)
 
 
+# ── Procfiles ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 def from_procfile(text: str, env: Mapping[str, str] | None = None) -> list[Imported]:
     """Return the programs of a Procfile, set up as Heroku and foreman run them. Raises UsageError.
 
@@ -382,7 +383,7 @@ def _procfile_entries(text: str) -> Iterator[tuple[str, str]]:
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
-        match = _LINE.fullmatch(line.strip())
+        match = _PROCFILE_LINE.fullmatch(line.strip())
         if match is None:
             raise UsageError(
                 f"line {number} of the Procfile is not `name: command`: {line.strip()[:60]}. Nothing was imported."
@@ -397,11 +398,7 @@ def _shell_command(text: str) -> str | list[str]:
     return text if plain else ["sh", "-c", text]
 
 
-# Parse a JavaScript file that exports a plain literal, such as a PM2 ecosystem file.
-#
-# Anything that would have to be executed is rejected with its line number.
-
-
+# ── Parsing a JavaScript literal ──────────────────────────────────────────────────────────────────────────────────────
 _EXPORT = re.compile(r"module\.exports\s*=|export\s+default\b")
 _STRICT = re.compile(r"""(['"])use strict\1;?""")
 _TOKEN = re.compile(
@@ -432,7 +429,7 @@ class NotData(ValueError):
 def read_js_literal(source: str) -> Any:
     """Return the value after `module.exports =` or `export default`, or else the value of the whole text.
 
-    Raises NotData if that is not a plain literal.
+    Raises NotData, with the line number, for anything that is not a plain literal and would have to be executed.
     """
     return _Parser(source, _value_offset(source)).whole()
 

@@ -373,11 +373,7 @@ def _exit_reason(process: ProcessState, status: int) -> str:
     return process.reason or f"it exited with status {status}"
 
 
-# The state of one supervised process: its readiness deadline, its shutdown sequence and the restart policy.
-#
-# This module does no I/O.
-
-
+# ── One process: its readiness deadline and its shutdown sequence ─────────────────────────────────────────────────────
 ASSUME_READY_US = SECOND
 """The time after which a process that does not report its readiness is considered online."""
 CHANGED_COMMAND_US = 30 * SECOND
@@ -406,11 +402,6 @@ DUMP = 1
 """The stage of a process's shutdown that sends SIGQUIT, to get a dump of its stack traces."""
 KILL = 2
 """The last stage of a process's shutdown, which sends SIGKILL."""
-BACKOFF_FACTOR = 1.5
-MAX_BACKOFF_US = 15 * SECOND
-BACKOFF_JITTER = 0.2
-HEALTHY_US = 30 * SECOND
-"""The uptime after which the restart backoff is reset."""
 
 
 class Launch(NamedTuple):
@@ -622,6 +613,14 @@ class ProcessState(msgspec.Struct):
             if self.oversized_samples >= MAX_OVERSIZED_SAMPLES
             else ""
         )
+
+
+# ── The restart policy ────────────────────────────────────────────────────────────────────────────────────────────────
+BACKOFF_FACTOR = 1.5
+MAX_BACKOFF_US = 15 * SECOND
+BACKOFF_JITTER = 0.2
+HEALTHY_US = 30 * SECOND
+"""The uptime after which the restart backoff is reset."""
 
 
 class ProcessExit(NamedTuple):

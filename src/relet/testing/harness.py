@@ -28,6 +28,7 @@ from relet.testing.crashes import CrashTrials, RecordHook, kill_before_record
 from relet.testing.manual_worker import Killed, ManualWorker, TestLoop
 
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 
 LEASE_US = 90_000_000
 MAX_RUNS = 10_000
@@ -553,10 +554,7 @@ def _all_requirements(app: App) -> tuple[str, ...]:
     return tuple(sorted({need for task in app.tasks.values() for need in task._spec.needs}))
 
 
-# Find a test's jobs by task and arguments, and list the existing jobs in the messages of failed assertions.
-
-
-R_co = TypeVar("R_co", covariant=True)
+# ── Finding jobs, and listing them in failed assertions ───────────────────────────────────────────────────────────────
 
 PAGE_SIZE = 500
 MAX_LISTED_JOBS = 10

@@ -1,7 +1,7 @@
-"""A simulated worker process for tests.
+"""A simulated worker process for tests, and the event loops on which it runs async tasks.
 
-It does nothing by itself. The test tells it when to take a job, run the job and save the outcome, and can kill it at
-chosen points.
+The worker does nothing by itself. The test tells it when to take a job, run the job and save the outcome, and can kill
+it at chosen points.
 """
 
 from __future__ import annotations
@@ -411,9 +411,7 @@ class ManualWorker:
         return effects
 
 
-# The event loops on which the harness runs async tasks.
-
-
+# ── Event loops for async tasks ───────────────────────────────────────────────────────────────────────────────────────
 T = TypeVar("T")
 
 

@@ -96,11 +96,11 @@ class Watchdog:
         return now + THREAD_WAIT_US
 
 
-# Decide what happens to a worker's runs when it has not renewed its lease in time.
-
-
 class LeaseExpiry:
-    """Enforces the deadlines of a `Heartbeat`. The watchdog calls it, because the heartbeat thread may be stuck."""
+    """Decides what happens to a worker's runs when it has not renewed its lease in time.
+
+    It enforces the deadlines of a `Heartbeat`. The watchdog calls it, because the heartbeat thread may be stuck.
+    """
 
     def __init__(self, runner: Runner, heartbeat: Heartbeat) -> None:
         self.fence: Callable[[bytes, str], None] = ignore

@@ -69,7 +69,17 @@ from relet.work.system.task_lookup import adapter_of_task, check_tasks, refuse_w
 from relet.work.watchdog import LeaseExpiry, Watchdog
 from relet.work.webhooks.worker import WebhookWorker
 
-# Support for using a worker as a context manager, in synchronous and asynchronous code.
+STOP_US = SECOND
+"""The time that runs get to react to a stop request during shutdown, before their jobs are requeued."""
+
+SHUTDOWN_REASON = "the worker was stopping"
+
+FLUSH_US = 10 * SECOND
+"""How long a worker may take to save its last job results during a graceful shutdown.
+
+A quick shutdown (`Worker.stop`) allows a fifth of this time. A job whose result is not saved in time is requeued when
+the worker deregisters.
+"""
 
 
 class WorkerContextManager(Protocol):
@@ -104,19 +114,6 @@ class WorkerContextManager(Protocol):
     ) -> None:
         self.drain()
         await asyncio.to_thread(self.wait)
-
-
-STOP_US = SECOND
-"""The time that runs get to react to a stop request during shutdown, before their jobs are requeued."""
-
-SHUTDOWN_REASON = "the worker was stopping"
-
-FLUSH_US = 10 * SECOND
-"""How long a worker may take to save its last job results during a graceful shutdown.
-
-A quick shutdown (`Worker.stop`) allows a fifth of this time. A job whose result is not saved in time is requeued when
-the worker deregisters.
-"""
 
 
 class Worker(WorkerContextManager):
@@ -648,11 +645,8 @@ class Worker(WorkerContextManager):
         return self.status().healthy
 
 
-# What a worker needs from its app, which it cannot import.
-
-
 class WorkerApp(DeclaringApp, RelayApp, Protocol):
-    """The parts of an app that a worker uses."""
+    """The parts of an app that a worker uses. The worker cannot import the app's class."""
 
     @property
     def tasks(self) -> Registry: ...
@@ -668,9 +662,7 @@ class WorkerApp(DeclaringApp, RelayApp, Protocol):
         ...
 
 
-# The status and health that a worker reports about itself.
-
-
+# ── Status and health ─────────────────────────────────────────────────────────────────────────────────────────────────
 MIN_STALL_US = 3 * SECOND
 MAX_STALL_US = 60 * SECOND
 """The upper bound on how long a worker may be stalled before it counts as unhealthy.

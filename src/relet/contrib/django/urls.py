@@ -1,6 +1,8 @@
 """The URLconf that serves the dashboard and the HTTP API behind the site's login.
 
 Include it with `path("jobs/", include("relet.contrib.django.urls"))`.
+
+The dashboard is an ASGI application. Under both WSGI and ASGI, it runs on an event loop in a separate thread.
 """
 
 from __future__ import annotations
@@ -97,11 +99,7 @@ app_name = "relet"
 urlpatterns = [path("", dashboard, name="dashboard"), path("<path:rest>", dashboard, name="dashboard")]
 
 
-# Serve an ASGI application (the dashboard) from a Django view, under both WSGI and ASGI.
-#
-# The application runs on an event loop in a separate thread.
-
-
+# ── Serving ASGI from a Django view ───────────────────────────────────────────────────────────────────────────────────
 class Bridge:
     """An event loop in a background thread that runs ASGI requests for Django views.
 

@@ -1,4 +1,7 @@
-"""Find the engine that an application's sessions write to, and run Relet's statements on its connections."""
+"""Find the engine that an application's sessions write to, and run Relet's statements on its connections.
+
+Listeners on that engine lead jobs to the new primary after a failover, and report its events to atomic tasks.
+"""
 
 from __future__ import annotations
 
@@ -109,12 +112,7 @@ def begin_on_sqlite(connection: Connection) -> None:
         connection.exec_driver_sql("begin immediate")
 
 
-# Lead the jobs that use an engine to the new primary after a failover. Outside of jobs, the engine is left alone.
-#
-# The old primary may be silent, so that a ping or a new connection hangs. Or it may be read-only, so that its
-# connections look healthy and would stay in the pool for ever.
-
-
+# ── Failover ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 _TIMEOUT_ARGUMENTS = {"psycopg": "connect_timeout", "psycopg2": "connect_timeout", "asyncpg": "timeout"}
 _LIMITED_WAITS = Integration(
     "limit how long a job waits for a silent database",
@@ -126,7 +124,11 @@ _BEGINNING: ContextVar[ExitStack | None] = ContextVar("relet_beginning", default
 
 
 def follow_failovers(engine: Engine) -> None:
-    """Prepare the engine of a `Database`. This may be repeated."""
+    """Lead the jobs that use the engine of a `Database` to the new primary after a failover. This may be repeated.
+
+    The old primary may be silent, so that a ping or a new connection hangs. Or it may be read-only, so that its
+    connections look healthy and would stay in the pool for ever. Outside of jobs, the engine is left alone.
+    """
     dialect = engine.dialect
     if dialect.name == "sqlite" or "relet_follows_failovers" in vars(dialect):
         return
@@ -172,11 +174,12 @@ def _expire_pool_if_read_only(context: ExceptionContext) -> None:
         expire_pool(context.connection)
 
 
-# Show an atomic task's transaction what happens on its engine: unlocks, conflicts, and listeners that precede the task.
-
-
+# ── The events of an atomic task's engine ─────────────────────────────────────────────────────────────────────────────
 def watch_runs(engine: Engine) -> None:
-    """Listen to the engine of a `Database`. This may be repeated."""
+    """Listen to the engine of a `Database`. This may be repeated.
+
+    This shows an atomic task's transaction the unlocks, the conflicts, and the listeners that precede the task.
+    """
     if engine.dialect.name != "sqlite" and not has_listener(engine, "before_cursor_execute", _on_statement):
         add_listener(engine, "handle_error", _on_error, retval=True)
         add_listener(engine, "before_cursor_execute", _on_statement, retval=True)  # Otherwise it would be wrapped.

@@ -1,4 +1,7 @@
-"""Make a session of the application's own class write in an atomic task's transaction."""
+"""Make a session of the application's own class write in an atomic task's transaction.
+
+A `scoped_session`, such as Flask-SQLAlchemy's `db.session`, stands for that session while the task runs.
+"""
 
 from __future__ import annotations
 
@@ -160,14 +163,13 @@ def _async_proxy(connection: Connection) -> Any:
     return AsyncConnection(AsyncEngine(connection.engine), connection)
 
 
-# Call the application's `after_begin` listeners whenever a plain session would, because they may apply a tenant.
-#
-# An atomic task's session also begins at an enqueue, and stays open when it is closed. In both cases, its next
-# statement would otherwise run with the tenant of an earlier moment.
-
-
+# ── The application's listeners ───────────────────────────────────────────────────────────────────────────────────────
 class BeginListeners:
-    """The application's `after_begin` listeners on one task's session."""
+    """Calls the application's `after_begin` listeners on one task's session whenever a plain session would.
+
+    They may apply a tenant. An atomic task's session also begins at an enqueue, and stays open when it is closed. In
+    both cases, its next statement would otherwise run with the tenant of an earlier moment.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -203,15 +205,13 @@ class BeginListeners:
             self._is_due = True
 
 
-# Let a `scoped_session`, such as Flask-SQLAlchemy's `db.session`, stand for the session of the running atomic task.
-#
-# Each scope, such as a thread, an asyncio task or a Flask application context, normally has its own session in a
-# registry. This module wraps that registry. Adding one entry would not be enough, because a task may call `remove()`,
-# or open another scope.
-
-
+# ── Scoped sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 def install_registry(scoped: Any) -> TaskRegistry:
-    """Wrap the registry of a scoped session. This may be repeated."""
+    """Wrap the registry of a scoped session. This may be repeated.
+
+    Each scope, such as a thread, an asyncio task or a Flask application context, normally has its own session in that
+    registry. Adding one entry would not be enough, because a task may call `remove()`, or open another scope.
+    """
     if not isinstance(scoped.registry, TaskRegistry):
         replace_registry(scoped, TaskRegistry(scoped.registry))
     return scoped.registry

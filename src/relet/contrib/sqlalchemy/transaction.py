@@ -1,4 +1,8 @@
-"""The transaction of one call of an atomic task. With an async driver, all methods run in SQLAlchemy's greenlet."""
+"""The transaction of one call of an atomic task. With an async driver, all methods run in SQLAlchemy's greenlet.
+
+The task cannot succeed after it has written through another session than its own. Those writes cannot commit, because a
+retry would repeat them. The run fails even if the task has caught that refusal.
+"""
 
 from __future__ import annotations
 
@@ -136,11 +140,7 @@ class CallersTransaction(AtomicTransaction):
             self._session.rollback()
 
 
-# Keep an atomic task from succeeding after it has written through another session than its own.
-#
-# Those writes cannot commit, because a retry would repeat them. The run fails even if the task has caught that refusal.
-
-
+# ── Writes through other sessions ─────────────────────────────────────────────────────────────────────────────────────
 _ADVICE = (
     "Use db.session, or read without a commit. If the application has a scoped session, such as Flask-SQLAlchemy's, pass "
     "that to Database(). For writes that must outlast a failure, use a second engine."

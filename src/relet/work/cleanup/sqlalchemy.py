@@ -1,4 +1,14 @@
-"""Keep a job's SQLAlchemy transactions and connections from reaching other jobs and event loops."""
+"""Keep a job's SQLAlchemy transactions and connections from reaching other jobs and event loops.
+
+The transactions that a job leaves open are rolled back. That can happen after a failed flush, a lost connection or a
+missing commit. Most sessions belong to a thread (`scoped_session`), so the next job on that thread would continue the
+transaction or fail because of it. Transactions are tracked through SQLAlchemy's events, so it does not matter how the
+application stores its sessions.
+
+A connection of asyncpg belongs to the loop that opened it. On another loop, such as a web server's, it can report
+commits that never happened. A worker's loop therefore uses an engine's pool only as long as no other loop does. From
+then on, it has a pool of its own.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +31,7 @@ from relet.logs import get_logger
 from relet.runtime.forksafe import ProcessLock
 from relet.work.cleanup.task_thread import TaskThread
 
-# Roll back the SQLAlchemy transactions that a job leaves open.
-#
-# A job can leave one open after a failed flush, a lost connection or a missing commit. Most sessions belong to a thread
-# (`scoped_session`), so the next job on that thread would continue the transaction or fail because of it. Transactions
-# are tracked through SQLAlchemy's events, so it does not matter how the application stores its sessions.
-
-
+# ── Transactions that a job leaves open ───────────────────────────────────────────────────────────────────────────────
 _LOG = get_logger("relet.hooks")
 
 
@@ -153,13 +157,7 @@ async def _roll_back_async(session: Session, *, is_here: bool) -> None:
         _LOG.debug("a SQLAlchemy session could not be rolled back", exc_info=True)
 
 
-# Keep a worker's event loops from sharing SQLAlchemy's connections with another loop, such as a web server's.
-#
-# A connection of asyncpg belongs to the loop that opened it. On another loop, it can report commits that never
-# happened. A worker's loop therefore uses an engine's pool only as long as no other loop does. From then on, it has a
-# pool of its own.
-
-
+# ── Pools for each event loop ─────────────────────────────────────────────────────────────────────────────────────────
 LOOP_BOUND_DRIVERS = ("asyncpg", "aiomysql", "asyncmy")
 
 _LOCK = ProcessLock()

@@ -1,4 +1,8 @@
-"""Detect whether a process is unsafe to fork, and prepare an imported application for forking."""
+"""Detect whether a process is unsafe to fork, and prepare an imported application for forking.
+
+Importing a module can make a process unsafe to fork, for example by starting a thread. The preparation for
+`fork_children` ensures that children share no connection and no random numbers.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +30,7 @@ from relet.store.external_tx.django import close_connections, has_django
 from relet.work.cleanup.process_state import TIMERS
 from relet.work.executors.guard import children
 
-# Detect whether importing a module makes a process unsafe to fork, for example by starting a thread.
-
-
+# ── Detecting hazards ─────────────────────────────────────────────────────────────────────────────────────────────────
 SEEDED_LIBRARIES = ("numpy.random", "torch")
 """Libraries whose random number generators are not reseeded after a fork.
 
@@ -143,9 +145,7 @@ def _numbers_in(directory: str) -> set[int]:
     return {int(entry.name) for entry in list(Path(directory).iterdir()) if os.path.lexists(entry)}
 
 
-# Prepare an imported application for `fork_children`, so that children share no connection and no random numbers.
-
-
+# ── Preparing to fork ─────────────────────────────────────────────────────────────────────────────────────────────────
 Seeder = Callable[[], object]
 
 POOLS = (

@@ -480,9 +480,7 @@ def _not_importable(run: Run) -> Outcome:
     )
 
 
-# Decide which child process an idle worker keeps, and when it starts one ahead of the next job.
-
-
+# ── Keeping a child ready for the next job ────────────────────────────────────────────────────────────────────────────
 class WarmChild:
     """Remembers what the latest jobs needed, so that the pool can replace its last child.
 

@@ -520,15 +520,13 @@ def _is_being_cancelled() -> bool:
     return task is not None and task.cancelling() > 0
 
 
-# Let a waiting flow's child jobs run in the flow's place, even if the worker is at its concurrency limit.
-#
-# A flow that waits but cannot be suspended still occupies one of the worker's slots. If such flows occupied all slots,
-# their child jobs would never start. So each flow lends its slot to its children. See
-# `relet.work.claiming.slot_lending` for how the worker uses a lent slot.
-
-
 class SlotLoan:
-    """Lends a waiting flow's worker slot to its child jobs, so that they can run even if all slots are taken."""
+    """Lends a waiting flow's worker slot to its child jobs, so that they can run even if all slots are taken.
+
+    A flow that waits but cannot be suspended still occupies one of the worker's slots. If such flows occupied all
+    slots, their child jobs would never start. See `relet.work.claiming.slot_lending` for how the worker uses a lent
+    slot.
+    """
 
     def __init__(self, run: Run) -> None:
         self._run = run

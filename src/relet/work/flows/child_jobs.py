@@ -204,17 +204,16 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
             )
 
 
-# Derive the id of a child job from its flow and its step.
-#
-# A flow in a store that was restored from a backup enqueues its later children again. They get the same ids as before,
-# so that receipts and other services recognize the repeat.
-#
-# An id may therefore depend only on what is the same in both runs. That rules out the time of the call, and also the
-# position of the step, which shifts when a repeated query returns one more item.
-
-
+# ── The ids of child jobs ─────────────────────────────────────────────────────────────────────────────────────────────
 async def child_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
-    """Return an unused job id for each of these steps."""
+    """Return an unused job id for each of these steps, derived from the flow and the step.
+
+    A flow in a store that was restored from a backup enqueues its later children again. They get the same ids as
+    before, so that receipts and other services recognize the repeat.
+
+    An id may therefore depend only on what is the same in both runs. That rules out the time of the call, and also the
+    position of the step, which shifts when a repeated query returns one more item.
+    """
     app = flow.step_factory.app
     if app._uses_override_store:  # A test's clock stands still, so only fresh ids keep its jobs in order.
         return app.ids.jobs(len(rows))

@@ -1,7 +1,10 @@
-"""The supervised process's side of the socket to its supervisor (`relet up`).
+"""The supervised process's side of the socket to its supervisor (`relet up`), and the messages that both exchange.
 
 The client sends status reports, applies the supervisor's orders, and ends the process if the supervisor dies. It is not
 used when there is no supervisor.
+
+The socket is inherited. It also detects death: when either side reads end-of-file, the other process has exited,
+whatever the cause.
 """
 
 from __future__ import annotations
@@ -21,6 +24,9 @@ from relet.runtime.threads import Thread
 from relet.work.system.fork_safety import at_fork, redirect_to_null
 from relet.work.system.framing import FrameDecoder, frame
 from relet.work.system.wakeup import Wake
+
+VARIABLE = "RELET_TETHER"
+"""The environment variable that holds the number of the inherited socket descriptor."""
 
 REPORT_US = SECOND
 FORCE_EXIT_DELAY_US = SECOND
@@ -159,13 +165,7 @@ def inherited_supervisor_socket(environ: MutableMapping[str, str]) -> socket | N
     return sock
 
 
-# The messages that a supervised process and its supervisor exchange over an inherited socket.
-#
-# The socket also detects death: when either side reads end-of-file, the other process has exited, whatever the cause.
-
-
-VARIABLE = "RELET_TETHER"
-"""The environment variable that holds the number of the inherited socket descriptor."""
+# ── The messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Phase(StrEnum):

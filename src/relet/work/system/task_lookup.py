@@ -1,4 +1,4 @@
-"""Find a task in a child process by the module and qualified name of its function."""
+"""Import the application's modules, and find a task in a child process by its function's module and qualified name."""
 
 from __future__ import annotations
 
@@ -159,9 +159,7 @@ def _rerun_main(main: MainModule) -> ModuleType:
     return module
 
 
-# Import a module of the application, and set up Django first if the module needs it, as `manage.py` would.
-
-
+# ── Importing a module, with Django set up as `manage.py` would ───────────────────────────────────────────────────────
 SETTINGS_VARIABLE = "DJANGO_SETTINGS_MODULE"
 
 
