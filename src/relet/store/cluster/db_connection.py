@@ -30,7 +30,7 @@ NO_CLOCK = -1
 """A placeholder that the SQL function `relet.lease_clock()` returns in a cluster, instead of a time.
 
 Other stores use that function's time to tell whether a worker's lease has expired. The machines of a cluster share no
-monotonic clock, so they use another method, which `store.py` describes.
+monotonic clock, so they use another method, which `LeaseWatch` in `store.py` describes.
 """
 LONG_TRANSACTION_HOLD_US = 10 * SECOND
 """The longest time for which a transaction opened by user code may block the writes of other nodes.

@@ -1,4 +1,4 @@
-"""The cluster's replicated log, stored in etcd.
+"""The cluster's replicated log and the nodes' progress reports, both stored in etcd.
 
 The whole log is a single etcd key. Appending an entry overwrites that key, and earlier entries are read from etcd's
 history of the key. Writers that want to append wait in a queue. Each waiting writer has an etcd key of its own, called
@@ -10,6 +10,9 @@ A large entry is appended in two steps, so that it still appears atomically:
 2. One etcd transaction appends the list of those keys to the log, and deletes the keys.
 
 Readers find the deleted parts in etcd's history, one revision before the entry. Trimming the log frees them too.
+
+Each node writes its report regularly. Some decisions need the reports of all three nodes, such as how far to trim the
+log.
 """
 
 from __future__ import annotations
@@ -51,6 +54,9 @@ MEAN_BYTES = 24_000
 etcd keeps its last 5,500 requests in memory, however large they are. Relet therefore follows a large request with empty
 ones, one for every `MEAN_BYTES`. They push the large request out of memory sooner.
 """
+
+
+# ── The log ──
 
 
 def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
@@ -180,10 +186,7 @@ class EtcdLog:
         )
 
 
-# The progress report that each node regularly writes to etcd.
-#
-# This module also makes the decisions that need the reports of all three nodes, such as how far to trim the replicated
-# log.
+# ── Progress reports ──
 
 
 KEEP_BYTES = 256 * 2**20
@@ -197,7 +200,7 @@ FULL_BYTES = 2**30
 This is well below etcd's own quota.
 """
 
-_PREFIX = b"node/"
+_REPORT_PREFIX = b"node/"
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -221,12 +224,12 @@ class NodeReport(msgspec.Struct, frozen=True):
 
 
 def report_key(node: int) -> bytes:
-    return _PREFIX + b"%d" % node
+    return _REPORT_PREFIX + b"%d" % node
 
 
 def read_reports(etcd: Etcd) -> dict[int, NodeReport]:
     """Return the replication progress that each node has published in etcd, by node number. Requires a quorum."""
-    pairs = etcd.call("kv/range", prefix_range(_PREFIX)).kvs
+    pairs = etcd.call("kv/range", prefix_range(_REPORT_PREFIX)).kvs
     return {node_of(pair.key): msgspec.json.decode(pair.value, type=NodeReport) for pair in pairs}
 
 

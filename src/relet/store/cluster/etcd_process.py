@@ -1,4 +1,4 @@
-"""Run a node's etcd as a child process that never outlives its parent."""
+"""Run a node's etcd as a child process that never outlives its parent, and check that its version is compatible."""
 
 from __future__ import annotations
 
@@ -38,6 +38,9 @@ _EXIT_CAUSES = {
     Obstacle.ETCD_EXITS: "^(?:fatal|panic): .{0,300}",
 }
 """Regular expressions that find out from etcd's last output lines why it exited. The first match counts."""
+
+
+# ── The process ──
 
 
 class EtcdExit(NamedTuple):
@@ -202,9 +205,7 @@ def _environment() -> dict[str, str]:
     return variables | ({"ETCD_UNSUPPORTED_ARCH": "arm64"} if platform.machine() in ("aarch64", "arm64") else {})
 
 
-# Enforce etcd's upgrade rules (etcd.io/docs/latest/upgrades).
-#
-# etcd does not enforce them itself. A member that is too new writes Raft entries that crash the others at every start.
+# ── Versions ──
 
 
 Version = tuple[int, ...]
@@ -229,7 +230,11 @@ def version_text(version: Version) -> str:
 
 
 def version_conflict(program: Version, member: MemberVersions) -> str:
-    """Return why the etcd executable `program` is incompatible with this etcd member or its data, or "" if it is not."""
+    """Return why the etcd executable `program` is incompatible with this etcd member or its data, or "" if it is not.
+
+    Relet enforces etcd's upgrade rules (etcd.io/docs/latest/upgrades), because etcd does not. A member that is too new
+    writes Raft entries that crash the others at every start.
+    """
     current = (member.cluster or member.server)[:2]
     if not current:
         return ""

@@ -1,4 +1,7 @@
-"""Query the three nodes, and report whether the cluster accepts writes and can survive the loss of a node."""
+"""Query the three nodes, and report whether the cluster accepts writes and can survive the loss of a node.
+
+`relet cluster health` shows that report, with advice on the next steps. Commands in the advice are in backticks.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +36,9 @@ The limit is needed because the finish time has no index.
 Statuses = Mapping[int, NodeStatus]
 Activity = Mapping[int, tuple[int, int]]
 """The number of live workers and the number of jobs finished in the last minute, by node."""
+
+
+# ── The status report ──
 
 
 def read_cluster_status(url: str) -> NodeStatusReport:
@@ -132,7 +138,7 @@ def _read_activity(cluster: Cluster, responding: Statuses, now: int) -> Activity
     return {}
 
 
-# Choose the next steps that `relet cluster health` shows. Commands in them are enclosed in backticks.
+# ── Advice for the operator ──
 
 
 KEY_WARNING_DAYS = 60

@@ -41,6 +41,9 @@ program gets a "no such function" error, and the function's long name tells the 
 """
 
 
+# ── The replica ──
+
+
 class Position(NamedTuple):
     """Identifies the last entry of the replicated log that a node has applied to its database.
 
@@ -244,14 +247,16 @@ class Replica:
                 self.driver.execute("rollback")
 
 
-# Replicate SQLite's counters: `pragma user_version` and the last id of each `autoincrement` table.
-#
-# SQLite's session extension, which records all other changes for the cluster, does not record these. A change to a
-# counter is therefore sent as SQL text that sets the new value. Nodes with an older version of Relet can run that too.
+# ── Counters ──
 
 
 class Counters(NamedTuple):
-    """The counters of a SQLite database: `application_id`, `user_version` and each table's last `autoincrement` id."""
+    """The counters of a SQLite database: `application_id`, `user_version` and each table's last `autoincrement` id.
+
+    SQLite's session extension, which records all other changes for the cluster, does not record these. A change to a
+    counter is therefore sent as SQL text that sets the new value. Nodes with an older version of Relet can run that
+    too.
+    """
 
     application_id: int
     user_version: int

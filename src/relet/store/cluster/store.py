@@ -1,6 +1,8 @@
 """The store of a cluster, which is the SQLite store running on this node's copy of the database.
 
 Each method is retried if its write conflicts with a write by another node.
+
+The machines of a cluster share no clock, so `LeaseWatch` decides when a worker's lease has expired.
 """
 
 from __future__ import annotations
@@ -125,16 +127,6 @@ class ClusterInsights(SqliteInsights):
         }
 
 
-# Expire the leases of dead workers in a cluster, whose machines share no clock.
-#
-# Each node measures on its own clock how long a lease has gone without a renewal. It expires the lease when that time
-# reaches the lease's duration. Time during which the cluster was unreachable does not count, so downtime of the cluster
-# expires no lease.
-#
-# The worker times its lease too, starting when it sends a renewal. A node starts later, when it sees the renewal. The
-# worker's time therefore runs out first, and it stops its jobs before any node gives them to another worker.
-
-
 Renewal = tuple[bytes, int]
 """Identifies one heartbeat (lease renewal) of a worker, as (id of the worker's registration, time of the heartbeat).
 
@@ -143,7 +135,15 @@ The time may come from another machine's clock. It is therefore used only to not
 
 
 class LeaseWatch:
-    """Tracks how long this node has seen each lease go without a renewal, and expires overdue leases."""
+    """Tracks how long this node has seen each lease go without a renewal, and expires overdue leases.
+
+    Each node measures on its own clock how long a lease has gone without a renewal. It expires the lease when that time
+    reaches the lease's duration. Time during which the cluster was unreachable does not count, so downtime of the
+    cluster expires no lease.
+
+    The worker times its lease too, starting when it sends a renewal. A node starts later, when it sees the renewal. The
+    worker's time therefore runs out first, and it stops its jobs before any node gives them to another worker.
+    """
 
     def __init__(self, db: ClusterDbConnection, boot: str, isolation: Isolation | None = None) -> None:
         """Start tracking leases. `boot` is an id that changes whenever this machine restarts.

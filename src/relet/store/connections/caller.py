@@ -1,4 +1,9 @@
-"""Identify the async task or thread that makes a store call, also when a helper thread makes the call for it."""
+"""Identify the async task or thread that makes a store call, and run blocking calls for it in helper threads.
+
+Each blocking store call of an async transaction runs in its own thread, because a thread pool could deadlock. Calls
+often wait for another transaction's lock, on the whole SQLite database or on a PostgreSQL row. If waiting calls filled
+the pool, the transaction that holds the lock would get no thread in which to finish.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +17,9 @@ from typing import Protocol, TypeVar
 from relet.runtime.threads import Thread
 
 _ACTING_FOR: ContextVar[int] = ContextVar("relet_asker", default=0)
+
+
+# ── Identifying the caller ──
 
 
 def caller_id() -> int:
@@ -61,11 +69,7 @@ def _current_task() -> object | None:
         return None
 
 
-# Run the blocking store calls of an async transaction, each in its own thread.
-#
-# A thread pool could deadlock. Calls often wait for another transaction's lock, on the whole SQLite database or on a
-# PostgreSQL row. If waiting calls filled the pool, the transaction that holds the lock would get no thread in which to
-# finish.
+# ── Helper threads ──
 
 
 T = TypeVar("T")

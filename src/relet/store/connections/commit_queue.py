@@ -1,7 +1,8 @@
 """Collect the enqueues of all threads, and let one of these threads, the leader, commit them together.
 
-The other threads sleep until their jobs are written. If they competed for the connection instead, each would have to
-acquire it only to find its jobs already written.
+This group commit is one transaction, and gives each caller its own result. The other threads sleep until their jobs are
+written. If they competed for the connection instead, each would have to acquire it only to find its jobs already
+written.
 
 An enqueue that would hold up the others is written by its own caller: a very large one, or one whose unique key belongs
 to an open transaction.
@@ -54,6 +55,12 @@ SECOND_LEADER_AFTER_US = 400 * MS
 
 BLOCKED_ROUND_US = 500 * MS
 """Blocked enqueues take turns to wait for their unique keys on one connection. They divide this time among them."""
+
+KEY_PROBE_US = 2 * MS
+"""The wait for a lock that only serves to find out whether a unique key is free."""
+
+
+# ── The queue ──
 
 
 class Withdrawn(Exception):
@@ -248,7 +255,7 @@ class CommitQueue:
             request.fail(error)
 
 
-# Group commit: write the jobs of several callers in one transaction, and give each caller its own result.
+# ── Group commit ──
 
 
 RETRY_DELAYS_US = (20_000, 200_000, 1_000_000, 3_000_000)
@@ -260,9 +267,6 @@ call creates new ids.
 
 RETRY_LIMIT_US = REPLY_TIMEOUT_US + RECONNECT_WINDOW_US
 """How long after the start of an enqueue further retries may begin."""
-
-KEY_PROBE_US = 2 * MS
-"""The wait for a lock that only serves to find out whether a unique key is free."""
 
 
 class EnqueueRequest:

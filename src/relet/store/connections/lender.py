@@ -32,6 +32,9 @@ SAVEPOINT_TIMEOUT_US = 30 * SECOND
 """How long a call waits while another thread or coroutine is in a nested block of the same transaction."""
 
 
+# ── Lending ──
+
+
 class ConnectionLender:
     """Lends connections to the threads of one process, one call at a time.
 
@@ -247,7 +250,7 @@ class ConnectionLender:
                 self.lock.release()
 
 
-# Reuse connections, because connecting costs far more than a short transaction.
+# ── Idle connections ──
 
 
 MAX_IDLE = 4
@@ -255,7 +258,10 @@ MAX_IDLE = 4
 
 
 class ConnectionPool:
-    """The idle connections of one process. Thread-safe."""
+    """The idle connections of one process. Thread-safe.
+
+    They are kept for reuse, because connecting costs far more than a short transaction.
+    """
 
     def __init__(self, open_store: Callable[[], Store]) -> None:
         self._open_store = open_store

@@ -1,4 +1,8 @@
-"""Encrypt the parameters and decrypt the rows of one database connection, so that higher layers see only plaintext."""
+"""Encrypt the parameters and decrypt the rows of one database connection, so that higher layers see only plaintext.
+
+`Keyring` holds the keys, and is the only code that encrypts or decrypts. It uses AES-256-GCM-SIV (RFC 8452) with random
+nonces, from the `cryptography` package.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +48,9 @@ For such a user, all other results stay encrypted (see `Cipher.concealing`). The
 - The credentials of an alert channel are read only in order to send alerts to it.
 - A worker's report of rows that are stuck in the outbox holds no job's data.
 """
+
+
+# ── The values of a connection ──
 
 
 class Cipher:
@@ -131,9 +138,7 @@ def _secret_parameters() -> dict[str, dict[str, SecretColumn]]:
     return by_statement
 
 
-# The encryption keys, and the only code that encrypts or decrypts.
-#
-# Uses AES-256-GCM-SIV (RFC 8452) with random nonces, from the `cryptography` package.
+# ── Keys ──
 
 
 try:

@@ -1,6 +1,11 @@
-"""The `Protocol` classes for a database connection that runs SQL statements by name.
+"""The `Protocol` classes for a connection that runs SQL statements by name, its errors, and the SQL scripts that run on
+it.
 
-Code that uses them works with every database engine.
+Code that uses these classes works with every database engine.
+
+A SQL script is database logic written as a generator. It yields the name and parameters of each SQL statement, and
+receives the result rows through `send`. It does no I/O itself. The same code can therefore run on the store's
+connection or on the application's own.
 """
 
 from __future__ import annotations
@@ -22,6 +27,9 @@ ENDED_EARLY = (
     "directly. The call did nothing. Do not commit or roll back the connection yourself. Relet does that at the end of "
     "the block or the task."
 )
+
+
+# ── Connections and their errors ──
 
 
 class Tx(Protocol):
@@ -177,10 +185,7 @@ class EnqueueGaveWay(BaseException):
     """
 
 
-# Write database logic as generators, called SQL scripts, so that it works on any connection.
-#
-# A script yields the name and parameters of each SQL statement, and receives the result rows through `send`. It does no
-# I/O itself. The same code can therefore run on the store's connection or on the application's own.
+# ── SQL scripts ──
 
 
 class SqlStep(NamedTuple):

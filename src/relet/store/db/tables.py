@@ -1,4 +1,15 @@
-"""The schema of a store: its migrations, and the tables that it must have."""
+"""The schema of a store: the tables that it must have, and its migrations.
+
+The list of tables is used to detect a store from which some of them have been dropped.
+
+The migrations are the files `migrations/NNNN_name.ENGINE.sql`, and cannot be reverted.
+
+Each migration runs once, in one transaction. It also sets the store's "floor": code that was built for a schema version
+below the floor may no longer write.
+
+Old and new code can run side by side during an upgrade, because obsolete parts of the schema are removed only a release
+later.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +22,7 @@ from urllib.parse import parse_qs, urlsplit
 from relet.errors import SchemaMismatch, TablesMissing
 from relet.store.db.statements import folder
 
-# Lists the tables that belong to Relet, and detects a store from which some of them have been dropped.
+# ── Tables ──
 
 
 SQLITE_PREFIX = "relet_"
@@ -175,13 +186,7 @@ def _schema_of(url: str) -> str:
     return parse_qs(urlsplit(url).query).get("schema", ["relet"])[-1]
 
 
-# The schema migrations, which are the files `migrations/NNNN_name.ENGINE.sql`. They cannot be reverted.
-#
-# Each migration runs once, in one transaction. It also sets the store's "floor": code that was built for a schema
-# version below the floor may no longer write.
-#
-# Old and new code can run side by side during an upgrade, because obsolete parts of the schema are removed only a
-# release later.
+# ── Migrations ──
 
 
 FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 50), 9)

@@ -103,6 +103,9 @@ A job that becomes ready or running keeps its slot. A job that becomes waiting h
 """
 
 
+# ── Other jobs, batches and schedules ──
+
+
 class Moved(NamedTuple):
     """A change of a job's state. `to` is the new state, and `flags` is the job's `Flag` bit mask before the change.
 
@@ -529,10 +532,7 @@ class ChildFanOut:
         return order[: max(self._remaining, sum(sizes[parent] for parent in failing))]
 
 
-# Record the webhook event for an ended job that has a `notify` URL.
-#
-# The event holds a copy of the URL. The job may therefore be deleted in any way before a worker has turned the event
-# into a message.
+# ── Webhook events of jobs with a `notify` URL ──
 
 
 _URL_FIELD = "notify_secret"
@@ -543,7 +543,11 @@ Older workers copy all details into the body of the message. They redact this fi
 
 
 def record_notify_events(ended: Mapping[bytes, State]) -> SqlScript[None]:
-    """Add an event to the table `outbox` for each of these jobs. `ended` gives each job's new state by its id."""
+    """Add an event to the table `outbox` for each of these jobs. `ended` gives each job's new state by its id.
+
+    The event holds a copy of the job's `notify` URL. The job may therefore be deleted in any way before a worker has
+    turned the event into a message.
+    """
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in ended], fetch=True)
     details = {job_id: json.dumps({_URL_FIELD: options_of(options).notify}) for job_id, options in rows}
     events = [

@@ -1,4 +1,23 @@
-"""Queue a job behind another: a next run behind the job with its unique key, or a schedule's run behind the previous one."""
+"""Queue a job behind the job that has its unique key, or a schedule's run behind the previous one.
+
+A job that is queued behind one with the same unique key is called a "next run". Two jobs cannot be stored under the
+same key. A next run therefore gets a suffix: a separator that no key contains, and a sequence number. It also gets a
+dependency on the job before it.
+
+The runs of a schedule must not overlap, unless it has `overlap="allow"`. A new run depends on the run before it, so the
+runs form a chain: C waits for B, and B waits for A. If B is cancelled, C has nothing left to wait for, although A may
+still be running. A dead run that is retried is not in the chain at all. Two rules keep the runs apart nevertheless:
+
+- A run is not unblocked while an older run is unfinished. One index lookup shows that, even in a large backfill.
+- A retried run waits for the run in progress, which may be newer. Finding that run reads all unfinished runs.
+
+"Older" goes by id, and the id of a due run has its due time. If such a run is created late, a triggered or backfilled
+run may be in progress with a newer id, so it waits for that too.
+
+A run never waits for a run that is waiting for it, such as a flow whose child job depends on it.
+
+The functions here are generators that yield SQL statements and do no I/O.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +32,7 @@ from relet.job.stored_texts import DUE
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies.waits import base_key, key_range, next_key, waits_for, waits_for_dead_job
 
-# Queue a job behind an existing job that has the same unique key. The later job is called a "next run".
-#
-# Two jobs cannot be stored under the same key. A next run therefore gets a suffix: a separator that no key contains,
-# and a sequence number. It also gets a dependency on the job before it. This module does no I/O.
+# ── Next runs ──
 
 
 def edge_params(
@@ -126,21 +142,7 @@ def wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[
     return set(delayed)
 
 
-# Keep the runs of a schedule from overlapping, unless the schedule has `overlap="allow"`.
-#
-# A new run depends on the run before it, so the runs form a chain: C waits for B, and B waits for A. If B is cancelled,
-# C has nothing left to wait for, although A may still be running. A dead run that is retried is not in the chain at
-# all. Two rules keep the runs apart nevertheless:
-#
-# - A run is not unblocked while an older run is unfinished. One index lookup shows that, even in a large backfill.
-# - A retried run waits for the run in progress, which may be newer. Finding that run reads all unfinished runs.
-#
-# "Older" goes by id, and the id of a due run has its due time. If such a run is created late, a triggered or backfilled
-# run may be in progress with a newer id, so it waits for that too.
-#
-# A run never waits for a run that is waiting for it, such as a flow whose child job depends on it.
-#
-# The functions here are generators that yield SQL statements and do no I/O.
+# ── The runs of a schedule ──
 
 
 class _Definition(msgspec.Struct):

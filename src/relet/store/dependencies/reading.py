@@ -1,4 +1,8 @@
-"""Read the dependencies between jobs for display: parents, children and batches."""
+"""Read the dependencies between jobs: parents, children, batches, and the jobs that were skipped.
+
+A skipped job was cancelled because a dependency failed. A job's rows in `edge` tell why it was cancelled. A skip stores
+the parent's outcome there, whereas any other cancellation closes the open dependencies as "moot".
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,8 @@ from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row, Tx
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, page_size
 from relet.store.port.rows import BatchRow, EdgeRow, ParentRow
+
+# ── Parents, children and batches ──
 
 
 class DependencyReading(StoreMethods):
@@ -76,10 +82,7 @@ def _edge_row(row: Row) -> EdgeRow:
     return edge._replace(hold=bool(edge.hold), is_batch=bool(edge.is_batch))
 
 
-# Find the jobs that were skipped, which means cancelled because a dependency failed.
-#
-# A job's rows in `edge` tell why it was cancelled. A skip stores the parent's outcome there, whereas any other
-# cancellation closes the open dependencies as "moot".
+# ── Skipped jobs ──
 
 
 _MOOT = "moot"

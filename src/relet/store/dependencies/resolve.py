@@ -1,10 +1,17 @@
-"""Connect newly enqueued jobs to the jobs that they depend on (their parents), and repair broken dependencies.
+"""Connect newly enqueued jobs to the jobs that they depend on (their parents) and to their order keys.
 
 An enqueue only inserts the new job and its dependencies. After the commit, this module "resolves" the job by looking up
 each parent:
 
 - An unfinished parent gets a flag, so that it updates its children when it ends.
 - A finished parent's outcome is copied to the dependency's row in the table `edge`.
+
+This module also repairs broken dependencies.
+
+Jobs with the same order key, such as `account:7`, form a "line" and run one at a time. The first job is the "head". An
+enqueue does not start the head. It only writes an "arrival", which is a row that lists the order keys of the new jobs.
+This module processes that row after the commit, and also starts the head of a line that is stuck. When a job ends, it
+normally starts the next one without this module.
 """
 
 from __future__ import annotations
@@ -62,6 +69,9 @@ MAX_AWAITED_VISITS = 200
 """The most jobs to examine when searching a job's direct and indirect dependencies for jobs that are ready to run."""
 
 _MARK_STATEMENTS = ("parent_mark_running", "parent_mark_waiting", "parent_mark_scheduled", "parent_mark_ready")
+
+
+# ── Dependencies ──
 
 
 class _ResolveResult(NamedTuple):
@@ -399,13 +409,7 @@ def _recount_batch(tx: Tx, batch: bytes) -> bool:
     return True
 
 
-# Start the first job of an order key, after an enqueue or when the key's jobs are stuck.
-#
-# Jobs with the same order key, such as `account:7`, form a "line" and run one at a time. The first job is the "head".
-# When a job ends, it normally starts the next one without this module.
-#
-# An enqueue does not start the head. It only writes an "arrival", which is a row that lists the order keys of the new
-# jobs. This module processes that row after the commit.
+# ── Order keys ──
 
 
 MAX_JOBS_STARTED = 2_000

@@ -19,7 +19,10 @@ Who checks for cycles:
 - The retry of a dead job makes its changes first, and then calls `find_cycle` in the same transaction.
 - A flow and a concurrent enqueue can create a cycle that neither sees. `jobs/flow_jobs.py` ends it later.
 
-The functions here are generators that yield SQL statements and do no I/O.
+The functions that search for cycles are generators that yield SQL statements and do no I/O.
+
+A duplicate can be queued to run after the original job. The database allows each unique key only once, so a number is
+appended to the duplicate's key. `base_key`, `next_key` and `key_range` handle these keys.
 """
 
 from __future__ import annotations
@@ -37,6 +40,9 @@ _LINE_END = 2**62
 
 MoreWaits = Callable[[Collection[bytes]], SqlScript[set[bytes]]]
 """A callback that takes job ids and returns extra jobs that they wait for. It is used to detect dependency cycles."""
+
+
+# ── Cycles ──
 
 
 def waits_for(waiters: Collection[bytes], awaited: bytes, more_waits: MoreWaits | None = None) -> SqlScript[bool]:
@@ -272,10 +278,7 @@ def _fetch(name: str, nodes: Iterable[bytes]) -> SqlScript[list[Row]]:
     return (yield SqlStep(name, [{"job_id": node} for node in sorted(nodes)], fetch=True))
 
 
-# Number the jobs that share a unique key, so that the database can store them all.
-#
-# A duplicate can be queued to run after the original job. The database allows each key only once, so a number is
-# appended to the duplicate's key.
+# ── The stored keys of duplicates ──
 
 
 _SEPARATOR = "\x1f"

@@ -1,4 +1,7 @@
-"""The interface that Relet needs from a caller's own database connection. Each driver or ORM has an adapter."""
+"""The interface that Relet needs from a caller's own database connection. Each driver or ORM has an adapter.
+
+`DatabaseIdentity` checks whether a caller's PostgreSQL connection uses Relet's database, even if their URLs differ.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,9 @@ OUTBOX_ADVICE = (
 SAVEPOINT = "savepoint relet_enqueue"
 ROLL_BACK = "rollback to savepoint relet_enqueue"
 RELEASE = "release savepoint relet_enqueue"
+
+
+# ── Adapters ──
 
 
 class AfterCommit(Protocol):
@@ -97,7 +103,7 @@ class AsyncExternalConnection(Protocol):
         ...
 
 
-# Check whether the application's PostgreSQL connection uses the same database as Relet, even if their URLs differ.
+# ── The identity of a database ──
 
 
 IDENTITY_SQL = """

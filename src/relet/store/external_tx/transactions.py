@@ -1,4 +1,7 @@
-"""Write jobs in the caller's own transaction, for any supported connection or session passed as `tx`."""
+"""Write jobs in the caller's own transaction, for any supported connection or session passed as `tx`.
+
+A `Dialect` converts named statements, parameters and rows to the form that the caller's connection accepts and returns.
+"""
 
 from __future__ import annotations
 
@@ -83,6 +86,9 @@ SqlOrStep = str | SqlStep
 
 ExternalScript = Generator[SqlOrStep, list[Row], T]
 MakeScript = Callable[[AfterCommit | None], ExternalScript[T]]
+
+
+# ── Transactions ──
 
 
 class Transactions:
@@ -558,7 +564,7 @@ def _async_adapter(kind: str, tx: Any) -> AsyncExternalConnection | None:
     return None
 
 
-# Convert named statements, parameters and rows to the form that a caller's own connection accepts and returns.
+# ── Dialects ──
 
 
 PARTS = {"bulk_ready": "part_ready", "bulk_waiting": "part_waiting", "bulk_due": "part_due"}

@@ -1,4 +1,4 @@
-"""Deliver an event, or the outcome of a child job, to the flow that waits for it.
+"""Deliver an event, or the outcome of a child job, to the flow that waits for it, and delete old events.
 
 Each wait of a flow is a row in the table `step`. To "answer" a wait is to write the event or outcome to that row.
 
@@ -42,6 +42,9 @@ from relet.store.port.flows import EventHorizon, NewEvent
 from relet.store.port.isolation import Selection
 
 _ANSWERED = {"pending": 2}
+
+
+# ── Delivery ──
 
 
 def store_event(event: NewEvent) -> SqlScript[int]:
@@ -134,14 +137,15 @@ def wake_flows(tx: Tx, selection: Selection) -> int:
     return len(answers)
 
 
-# Delete old events (from `app.emit`) that no flow can receive any more.
-#
-# Events are kept for every unfinished or dead job that may be a flow. Only the code can tell that a task is not a flow.
-# For a dead job that fact is stored, because a dead letter can outlive the code of its task.
+# ── Deleting old events ──
 
 
 class EventRetentionMethods(StoreMethods):
-    """The store methods that delete old events."""
+    """The store methods that delete old events.
+
+    Events are kept for every unfinished or dead job that may be a flow. Only the code can tell that a task is not a
+    flow. For a dead job that fact is stored, because a dead letter can outlive the code of its task.
+    """
 
     def has_old_events(self, older_us: int) -> bool:
         """Return whether any event is older than `older_us`."""

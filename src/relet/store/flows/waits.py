@@ -1,4 +1,4 @@
-"""Store the flow steps that wait for events, and decide which of several awaited events came first.
+"""Store the flow steps that wait for events, decide which of several awaited events came first, and end waits early.
 
 `delivery.py` describes how events are ordered, and the order in which the waiting steps are locked.
 """
@@ -20,6 +20,9 @@ from relet.store.port.store import Insights
 
 CURSOR_ROUND = 0
 """The value of the column `step.round` that marks a row as a cursor, and not a real step. See `rounds.py`."""
+
+
+# ── Waiting for events ──
 
 
 def assign_positions(tx: Tx) -> None:
@@ -96,7 +99,7 @@ def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
     return step_of(tx.each("step_one", [earliest])[0])
 
 
-# Wake a waiting flow early, by ending its `flow.sleep` or making its `flow.wait_for` time out.
+# ── Ending a wait early ──
 
 
 def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
@@ -123,9 +126,6 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
     if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
         raise Refused(f"The step {row.label} has already ended, so it cannot be skipped. Nothing was changed.")
     return row
-
-
-# Find the flow steps that no longer have to wait for the circuit breaker that postponed them.
 
 
 def closed_breakers(insights: Insights, rows: Iterable[StepRow]) -> set[str]:

@@ -1,4 +1,7 @@
-"""Store bulk actions, such as retrying many jobs at once, and reverse an operator's retries and deletions."""
+"""Store bulk actions, such as retrying many jobs at once, and reverse an operator's retries and deletions.
+
+The logic that carries out an action is in `relet.operations.bulk_steps`.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,7 @@ from relet.store.port.isolation import Selection
 from relet.store.port.page import FIRST_ID, LAST_ID, page_size
 from relet.store.port.rows import JobRow
 
-# Store bulk actions, such as retrying many jobs at once, and the jobs that they have selected.
-#
-# The logic that carries out an action is in `relet.operations.bulk_steps`.
+# ── Bulk actions ──
 
 
 class BulkMethods(StoreMethods):
@@ -157,10 +158,7 @@ class BulkReading(StoreMethods):
             return {outcome: int(count) for outcome, count in tx.all("bulk_counts", id=action_id)}
 
 
-# Reverse an operator's retry or deletion of a finished job.
-#
-# The job returns to its finished state. Webhooks and schedules were told when it first finished, and are not told
-# again.
+# ── Undoing ──
 
 
 MAX_PARENTS = 100
@@ -176,7 +174,11 @@ _Tables = dict[str, list[Any]]
 
 
 class UndoMethods(StoreMethods):
-    """Store methods that undo retries, and back up and restore deleted jobs."""
+    """Store methods that undo retries, and back up and restore deleted jobs.
+
+    The job returns to its finished state. Webhooks and schedules were told when it first finished, and are not told
+    again.
+    """
 
     def undo_retries(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
         """Move retried jobs back to the dead letters as they were, and return their ids.

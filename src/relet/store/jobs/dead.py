@@ -1,4 +1,9 @@
-"""Retry, resolve, delete and query dead letters."""
+"""Retry, resolve, delete and query dead letters, and restore the jobs that were cancelled because of them.
+
+Jobs are restored in the transaction that retries the dead job, or later. A restored job keeps its id, and is stored
+like a job that was just enqueued: it is `waiting`, and its dependencies are unresolved. It returns to its place in its
+order key's line. `resolve_dependencies` does the rest after the commit.
+"""
 
 from __future__ import annotations
 
@@ -63,6 +68,9 @@ _NEEDS_ADMISSION = int(Flag.GATED | Flag.FAIR)
 """
 
 _UNRESOLVED = DeadFilter(resolved=False)
+
+
+# ── Dead letters ──
 
 
 class DeadLetterMethods(StoreMethods):
@@ -558,11 +566,7 @@ def _dead_row(row: tuple[Any, ...]) -> DeadRow:
     return letter._replace(resolved=bool(letter.resolved))
 
 
-# Restore the jobs that were cancelled because of a dead job, in the transaction that retries it or later.
-#
-# A restored job keeps its id, and is stored like a job that was just enqueued: it is `waiting`, and its dependencies
-# are unresolved. It returns to its place in its order key's line. `resolve_dependencies` does the rest after the
-# commit.
+# ── Restoring dependents ──
 
 
 Retried = Mapping[bytes, str | None]

@@ -2,6 +2,10 @@
 
 What "needs" means is defined once, by the SQL fragment `needed_by` in `sql/deletion.sql`. The automatic cleanup of old
 jobs and batches uses that fragment directly. All other deletions must call `refuse_if_needed` or `unneeded`.
+
+When a user deletes a job for good, `erase_traces` also erases what other tables hold about it. That is its result in
+Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions leave both, because a
+result has its own lifetime, and a bulk action can be undone.
 """
 
 from __future__ import annotations
@@ -33,6 +37,9 @@ _ERASE_STATEMENTS = (
     "erase_idempotency_keys",
     "erase_job",
 )
+
+
+# ── Deleting jobs ──
 
 
 def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
@@ -76,7 +83,7 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
 def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
     """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them.
 
-    `for_good` also erases what other tables hold about them. See `deletion.py`.
+    `for_good` also erases what other tables hold about them. See `erase_traces`.
     """
     if for_good and job_ids:
         erase_traces(tx, job_ids)
@@ -86,10 +93,7 @@ def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
         tx.many(name, rows)
 
 
-# Erase what other tables hold about a job that a user deletes for good.
-#
-# That is its result in Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions
-# leave both, because a result has its own lifetime, and a bulk action can be undone.
+# ── Erasing their traces ──
 
 
 ERASED = "[erased]"

@@ -2,6 +2,12 @@
 
 The functions are generators that yield SQL statements and do no I/O themselves. The same code therefore runs on the
 store's own connection and on a sync or async connection of the caller.
+
+An idempotency key identifies a repeated enqueue. It is written in the transaction of its job, and deleted with the job.
+Its primary key makes a concurrent caller wait until that transaction has ended.
+
+The same table holds aliases. An enqueue through an outbox returns its id before the store can find that it is a
+duplicate. That id then becomes an alias of the job that was kept.
 """
 
 from __future__ import annotations
@@ -27,6 +33,9 @@ from relet.store.limits.shares import free_shared, has_share, mark_shared
 from relet.store.port.values import Enqueued
 
 EnqueueScript = SqlScript[list[Enqueued]]
+
+
+# ── Writing jobs ──
 
 
 def enqueue_script(
@@ -296,7 +305,7 @@ def _write_waiting_job(job: NewJob, position: int) -> SqlScript[Enqueued]:
 def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> SqlScript[dict[bytes, bytes]]:
     """Raise NotFound if a job depends on a parent that is neither in this call nor in the store.
 
-    Returns the actual id of each parent that is named by an alias (see `enqueue.py`).
+    Returns the actual id of each parent that is named by an alias (see `save_aliases`).
     """
     outside_parents = parents_of(jobs) - {job.id for job in jobs} - {batch.id for batch in batches}
     rows = [{"parent_id": parent} for parent in sorted(outside_parents)]
@@ -360,13 +369,7 @@ def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
     yield SqlStep("enqueue_ready", rows)
 
 
-# Recognize a repeated enqueue by its idempotency key. The functions yield SQL statements and do no I/O.
-#
-# A key is written in the transaction of its job, and deleted with the job. Its primary key makes a concurrent caller
-# wait until that transaction has ended.
-#
-# The same table holds aliases. An enqueue through an outbox returns its id before the store can find that it is a
-# duplicate. That id then becomes an alias of the job that was kept.
+# ── Idempotency keys and aliases ──
 
 
 def take_keys(jobs: Sequence[NewJob]) -> SqlScript[dict[bytes, Enqueued]]:

@@ -28,7 +28,7 @@ from relet.store.port.flows import Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection
 from relet.store.port.values import Enqueued, VerifyResult
 
-# Enqueue the job that a flow requests with `flow.start`, and save the job's id as the result of that step.
+# ── Starting and rerunning ──
 
 
 def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tuple[Recorded, list[Enqueued]]:
@@ -48,15 +48,14 @@ def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tup
     return write_records(tx, session_id, [StepRecord(record.epoch, done)])[0], answers
 
 
-# Give a unique flow a rerun for the events that its `flow.each` loops leave unread.
-#
-# A sender enqueues the flow with `rerun=True` for each message. If the flow has not started, these enqueues are merged,
-# and only counted. They get their runs after all if the flow leaves its loop early. Each rerun takes over the rest of
-# the count, so a flow never runs more often than it was enqueued.
-
-
 def rerun_if_unread(tx: Tx, row: StepRow, last_keys: Mapping[str, str], rerun: NewJob) -> list[Enqueued]:
-    """Enqueue `rerun` if an event follows one of the waits in `last_keys`. A waiting rerun takes its place."""
+    """Enqueue `rerun` if an event follows one of the waits in `last_keys`. A waiting rerun takes its place.
+
+    This gives a unique flow a rerun for the events that its `flow.each` loops leave unread. A sender enqueues the flow
+    with `rerun=True` for each message. If the flow has not started, these enqueues are merged, and only counted. They
+    get their runs after all if the flow leaves its loop early. Each rerun takes over the rest of the count, so a flow
+    never runs more often than it was enqueued.
+    """
     waits = [wait_params((row.job_id, row.round, name, key)) for name, key in last_keys.items()]
     if not tx.each("mailbox_has_unread", waits):
         return []
@@ -76,7 +75,7 @@ def _add_to_count(tx: Tx, job_id: bytes, count: int) -> None:
     tx.many("retry_options", [{"job_id": job_id, "options": options}])
 
 
-# Clean up after a flow cancels one of its concurrent branches: remove its waits, sleeps and unstarted child jobs.
+# ── Cancelled branches ──
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
@@ -117,19 +116,7 @@ def _lock_unstarted(tx: Tx, job_ids: Sequence[bytes]) -> list[bytes]:
     return sorted(job_id for job_id, epoch, options in claims if not options_of(options).starts(epoch))
 
 
-# Find and end deadlocks between a flow and its child jobs.
-#
-# A flow waits for its child jobs. If a child job also waits for the flow, neither can finish, so Relet refuses to
-# enqueue such a child job.
-#
-# On PostgreSQL, a concurrent enqueue can defeat that check:
-#
-# 1. Another transaction enqueues job X, which waits for the flow. It has not committed yet.
-# 2. The flow enqueues a child job with the same order key as X. The check cannot see X, so it finds no cycle.
-# 3. Both commit, and X is first in line. The child waits for X, X for the flow, and the flow for the child.
-#
-# Preventing this would require enqueues to wait for each other. Instead, background maintenance finds these deadlocks
-# afterwards, and cancels the child job. The flow gets an error, as if the enqueue had been refused.
+# ── Deadlocks ──
 
 
 MAX_SEARCHES = 24
@@ -149,7 +136,20 @@ class _WaitingChild(NamedTuple):
 
 
 class DeadlockMethods(StoreMethods):
-    """The store method that cancels a flow's child job if the flow and the child wait for each other."""
+    """The store method that cancels a flow's child job if the flow and the child wait for each other.
+
+    A flow waits for its child jobs. If a child job also waits for the flow, neither can finish, so Relet refuses to
+    enqueue such a child job.
+
+    On PostgreSQL, a concurrent enqueue can defeat that check:
+
+    1. Another transaction enqueues job X, which waits for the flow. It has not committed yet.
+    2. The flow enqueues a child job with the same order key as X. The check cannot see X, so it finds no cycle.
+    3. Both commit, and X is first in line. The child waits for X, X for the flow, and the flow for the child.
+
+    Preventing this would require enqueues to wait for each other. Instead, background maintenance finds these deadlocks
+    afterwards, and cancels the child job. The flow gets an error, as if the enqueue had been refused.
+    """
 
     def cancel_deadlocked_children(self, after: bytes, limit: int) -> VerifyResult:
         """Break deadlocks in which a flow's child job depends on that same flow, by cancelling the child.

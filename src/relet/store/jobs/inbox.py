@@ -1,4 +1,8 @@
-"""Create the jobs that arrive through a table: the inbox of SQL clients, or the outbox of an application."""
+"""Create the jobs that arrive through a table: the inbox of SQL clients, or the outbox of an application.
+
+SQL clients insert rows into the table `inbox`, and an invalid row becomes a dead letter. The outbox is in the
+application's database, from where workers relay its jobs and events.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ from relet.store.port.inbox import (
 from relet.store.port.isolation import Selection
 from relet.store.port.values import Enqueued
 
-# Turn the rows that SQL clients insert into the table `inbox` into jobs. Invalid rows become dead letters.
+# ── The inbox ──
 
 
 _NO_SESSION = bytes(16)
@@ -188,7 +192,7 @@ def write_dead_letters(tx: Tx, rejections: Sequence[InboxRejection]) -> None:
         run_script(tx, record_notify_events(to_notify))
 
 
-# Write the jobs and events that workers relay from the outbox in the application's database.
+# ── The outbox ──
 
 
 REPORTS = "outbox-stalls"

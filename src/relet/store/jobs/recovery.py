@@ -1,6 +1,8 @@
 """Register workers, renew their leases, and take back the jobs of workers that have stopped or died.
 
 A worker's registration in the database is called its session.
+
+Workers also record fingerprints, which identify the versions of a task's argument classes.
 """
 
 from __future__ import annotations
@@ -31,6 +33,9 @@ from relet.store.port.store import KnownClaims
 from relet.store.port.values import Reclaimed, RunControl, SessionInfo, SessionStats, SessionStatus
 
 _NO_SESSION = bytes(16)
+
+
+# ── Sessions ──
 
 
 class SessionMethods(StoreMethods):
@@ -308,7 +313,7 @@ def _apply_consequences(tx: Tx, flags: dict[bytes, int], cancelled: Sequence[byt
     )
 
 
-# Record and look up fingerprints, which identify the versions of a task's argument classes.
+# ── Fingerprints ──
 
 
 class FingerprintMethods(StoreMethods):

@@ -2,6 +2,8 @@
 
 This is the first part of `Store.turn`, the transaction in which a worker reports on its jobs and then claims new ones.
 The code calls saving a job's outcome "settling" it.
+
+`RelationalEffects` settles a job outside a turn, in one transaction with the task's own database writes.
 """
 
 from __future__ import annotations
@@ -53,6 +55,9 @@ _KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 _REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
 _TAKEN_BACK = (Ended.LOST, Ended.RELEASE)
+
+
+# ── The turn ──
 
 
 def write_job_updates(tx: Tx, session_id: bytes, updates: JobUpdates) -> list[JobUsage]:
@@ -259,7 +264,7 @@ def _flags_to_set(settle: Settle) -> int:
     return _RESUMES * settle.resumes | _KEEPS_PLACE * settle.keeps_place | _GATED * gains_limits
 
 
-# Commit a task's own database writes and its job's outcome in one transaction, in the store's database.
+# ── A task's own transaction ──
 
 
 class _RollBack(Exception):

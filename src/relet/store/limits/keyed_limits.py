@@ -1,11 +1,12 @@
-"""Enforce per-key concurrency and rate limits, such as "two jobs at a time for each customer".
+"""Enforce, change and read per-key concurrency and rate limits, such as "two jobs at a time for each customer".
 
 A job stays in the state `waiting` until all its limits have room. It then becomes ready and takes a slot in each limit.
 When the job is no longer ready or running, the slot goes to the next waiting job. A database row called a "gate" tracks
 one limit for one key, such as one customer.
 
-The functions are generators that yield SQL statements and do no I/O. After jobs change state, `consequences()` calls
-them as its last step. If the jobs only free slots, the faster function `hand_over()` is tried first.
+The functions that admit jobs are generators that yield SQL statements and do no I/O. After jobs change state,
+`consequences()` calls them as its last step. If the jobs only free slots, the faster function `hand_over()` is tried
+first.
 
 To avoid deadlocks, a transaction handles all its jobs together. It locks the jobs' state rows first, then the limit
 rules, and then all gates at once, sorted by name and key.
@@ -68,6 +69,9 @@ EXTRA_WAITERS_CHECKED = 3
 For example, if the limit has room for 5 jobs, 8 are read. Some candidates may be unable to start, because they were
 postponed or another limit blocks them.
 """
+
+
+# ── Admitting jobs ──
 
 
 class _Rule(NamedTuple):
@@ -474,16 +478,16 @@ def make_ready(job_ids: Sequence[bytes]) -> SqlScript[None]:
     yield SqlStep("free_waiting", placed)
 
 
-# Give lower priorities an occasional turn among the jobs that wait for a keyed limit.
-#
-# Each key of a limit counts the jobs that it admits ahead of a lower priority. For every `OVERTAKES_PER_TURN` of them,
-# the job that has waited longest among the lower priorities moves to the front.
+# ── Turns for lower priorities ──
 
 
 def count_overtakes(admitted: Sequence[Candidate], gates: Mapping[GateKey, KeyedLimit]) -> SqlScript[None]:
     """Count the admitted jobs that have overtaken a lower priority, and give out the turns that are due.
 
     The caller has locked `gates`, and has already removed the admitted jobs from `waiting`.
+
+    Each key of a limit counts the jobs that it admits ahead of a lower priority. For every `OVERTAKES_PER_TURN` of
+    them, the job that has waited longest among the lower priorities moves to the front.
     """
     ranks: defaultdict[GateKey, list[int]] = defaultdict(list)
     for candidate in admitted:
@@ -511,10 +515,7 @@ def _move_to_front(gate: KeyedLimit, levels: Sequence[int], count: int) -> SqlSc
     gate.more = True  # The new first job may fit where the previous one did not.
 
 
-# Set, declare, remove and read keyed limits while workers run.
-#
-# A keyed limit is a concurrency or rate limit that applies separately to each key, for example to each customer. After
-# a change, waiting jobs that the limit now allows become ready at once.
+# ── Changing and reading limits ──
 
 
 MAX_KEYS_TO_RECHECK = 100
@@ -529,6 +530,8 @@ COUNT_CAP = 10_000
 class KeyedLimitMethods(QueueLimitMethods):
     """The store methods that change per-key concurrency and rate limits. An operator's setting overrides one declared
     in code.
+
+    The limits can be changed while workers run. Waiting jobs that a limit then allows become ready at once.
     """
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:

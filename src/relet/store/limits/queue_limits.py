@@ -2,6 +2,9 @@
 
 One table stores both the limits of queues and the named limits that tasks share (`Limit`). A queue's row is named
 `queue:NAME`, and a shared limit's row has the limit's own name.
+
+A job that a worker has claimed and not started gives its rate allowance back, which is called a refund. For example,
+the job may have expired, or an old worker may postpone it while it waits for a worker with newer code.
 """
 
 from __future__ import annotations
@@ -38,6 +41,9 @@ UNDECLARED = ""
 
 The store keeps a placeholder row for such a limit.
 """
+
+
+# ── Rules and usage ──
 
 
 class QueueLimitMethods(StoreMethods):
@@ -216,9 +222,7 @@ def windows_of(tx: Tx, queue: str) -> list[int]:
     return sorted({tally.window_us for tally in tallies_of(tx, queue)})
 
 
-# Give back the rate allowance of jobs that a worker has claimed and not started.
-#
-# For example, a job may have expired, or an old worker may postpone it while it waits for a worker with newer code.
+# ── Refunds ──
 
 
 _COUNTED = int(Flag.COUNTED)

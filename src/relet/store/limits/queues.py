@@ -1,5 +1,8 @@
-"""Read queues for display: their settings, their job counts up to a cap, and how long the oldest ready job
-has waited.
+"""Read queues for display: their settings, their job counts up to a cap, their oldest ready job and their held jobs.
+
+A held job is due, but held back in one of three states. It is `waiting` for a limit or an order key, `scheduled` if a
+worker has postponed it for a circuit breaker or a customer, and `ready` if workers do not claim it. Two indexes cover
+the first two states, so a few urgent jobs are found behind a million others.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ from relet.store.db.db_connection import Row, Tx
 from relet.store.limits.queue_limits import limits_in
 from relet.store.port.page import ANY_TEXT, MAX_PAGE_SIZE
 from relet.store.port.rows import HeldBy, HeldRow, QueueRow, ShareRow
+
+# ── Settings and counts ──
 
 
 class QueueReading(StoreMethods):
@@ -146,11 +151,7 @@ def _oldest_per_queue(lanes: Iterable[Row]) -> dict[str, int]:
     return oldest
 
 
-# Read which jobs are due but held back, by queue and cause.
-#
-# Such a job is in one of three states. It is `waiting` for a limit or an order key, `scheduled` if a worker has
-# postponed it for a circuit breaker or a customer, and `ready` if workers do not claim it. Two indexes cover the first
-# two states, so a few urgent jobs are found behind a million others.
+# ── Held jobs ──
 
 
 MAX_READY_EXAMINED = 10_000

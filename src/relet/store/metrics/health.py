@@ -3,6 +3,9 @@
 Any worker whose health check is due does the evaluation, and `relet.rules.monitoring.health` has the rules. The table
 `health` has one row for each queue or worker that was ever unhealthy, and one for the whole system. Each change of
 health is also stored as a row of its own, from which uptime is measured.
+
+A queue that is no longer used is "retired". Its totals and its health are deleted, so that it leaves the metrics and
+the pages.
 """
 
 from __future__ import annotations
@@ -48,6 +51,9 @@ from relet.store.port.rows import SessionRow
 QUEUE = "queue:"
 WORKER = "worker:"
 _NEVER_UNHEALTHY = HealthRow(HEALTHY, None)
+
+
+# ── Health ──
 
 
 class HealthMethods(StoreMethods):
@@ -226,7 +232,7 @@ def _health_row(healthy: int, failing: int, because: str, since_at: int) -> Heal
     return HealthRow(HealthState(bool(healthy), bool(failing), because), since_at)
 
 
-# Delete the totals and the health of queues that are no longer used, so that they leave the metrics and the pages.
+# ── Retired queues ──
 
 
 RETIRED_AFTER_US = 100 * DAY

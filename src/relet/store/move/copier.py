@@ -1,6 +1,9 @@
 """Copy a store's rows to another database in batches ("pages") of limited size, and verify the copy.
 
 The source database accepts no writes during the copy.
+
+Some jobs, batches and webhook messages must be copied before the new store can be used. They are the unfinished jobs
+and everything that those jobs can still read, such as the result of a finished parent. `NeededIds` finds them.
 """
 
 from __future__ import annotations
@@ -48,6 +51,9 @@ _JOB_SIZES = """select j.id, length(j.args) + coalesce(length(j.options), 0) + c
     from relet.job j where j.id < :below order by j.id desc limit :limit"""
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+# ── Copying ──
 
 
 class Progress(NamedTuple):
@@ -245,9 +251,7 @@ def _mismatch(table: str) -> StoreError:
     )
 
 
-# Find the jobs, batches and webhook messages that must be copied before a moved store can be used.
-#
-# They are the unfinished jobs and everything that those jobs can still read, such as the result of a finished parent.
+# ── The rows that are needed first ──
 
 
 _PAGE_IDS = 2_000

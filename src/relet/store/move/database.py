@@ -1,6 +1,10 @@
 """Read and write the raw rows of a store that is being moved, even while the store refuses all other use.
 
 This SQL is built from table names, so it is not among the named statements. Values are never decrypted.
+
+Each of the two databases saves its own record of the move's progress.
+
+The lists at the end specify how each of Relet's tables is copied. A test fails if a table is not listed.
 """
 
 from __future__ import annotations
@@ -26,6 +30,9 @@ _SAVE_RECORD = f"""insert into relet.{MOVE_TABLE} (id, record, refusal) values (
     on conflict (id) do update set record = excluded.record, refusal = excluded.refusal"""
 _LIVE_WORKERS = """select worker from relet.session
     where ended_at is null and boot = relet.boot() and lease_until > relet.lease_clock() order by worker"""
+
+
+# ── Raw rows ──
 
 
 class Table(NamedTuple):
@@ -229,7 +236,7 @@ class Database(ABC):
         self.record = record
 
 
-# The progress of `relet move`, which moves a store to another database. Each database saves its own status.
+# ── The record of a move ──
 
 
 class Phase(StrEnum):
@@ -303,7 +310,7 @@ class MoveRecord(msgspec.Struct, frozen=True):
         )
 
 
-# Specify how each of Relet's tables is copied to another database. A test fails if a table is not listed.
+# ── How each table is copied ──
 
 
 UNFINISHED = ("waiting", "scheduled", "ready", "running", "dead")

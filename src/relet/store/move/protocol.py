@@ -1,4 +1,7 @@
-"""Move a store to another database, in steps that never let both databases accept work. See `DESIGN.md`."""
+"""Move a store to another database, in steps that never let both databases accept work. See `DESIGN.md`.
+
+Each check of whether a store can be moved returns a message that names the problem and its fix, or an empty string.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,9 @@ _SETTINGS = {
     "token": "tokens",
 }
 _SAME_STORE = "The source and the target are the same store. Nothing was changed. Give two different URLs."
+
+
+# ── The steps ──
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -313,9 +319,7 @@ def _count(tx: Transaction, labels: dict[str, str]) -> dict[str, int]:
     return {label: rows for table, label in labels.items() if table in present and (rows := tx.count(table))}
 
 
-# Check whether a store can be moved to another database.
-#
-# Each check returns a message that names the problem and its fix, or an empty string.
+# ── Checks ──
 
 
 _WORK = {"job": "jobs", "inbox": "rows in its inbox", "event": "events"}

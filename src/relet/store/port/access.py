@@ -7,7 +7,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-# The rows for HTTP access: tokens, sign-ins, the audit log and idempotency keys.
+# ── HTTP access ──
 
 
 class TokenRow(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class OnceRow(msgspec.Struct, frozen=True):
     """
 
 
-# The store's types for encryption at rest.
+# ── Encryption at rest ──
 
 
 class Encryption(Protocol):

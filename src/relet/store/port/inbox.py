@@ -1,4 +1,10 @@
-"""The store's types for the jobs that arrive through a table: the inbox, or an application's outbox."""
+"""The store's types for the jobs that arrive through a table: the inbox, or an application's outbox.
+
+The inbox is a table into which any SQL client inserts a task's name and arguments. One transaction deletes a row and
+writes its job, so each row is enqueued exactly once.
+
+The outbox is in the application's database. See `relet.maintain.outbox`.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +18,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import MINUTE
 from relet.store.port.flows import NewEvent
 
-# The store's types for the inbox.
-#
-# The inbox is a table into which any SQL client inserts a task's name and arguments. One transaction deletes a row and
-# writes its job, so each row is enqueued exactly once.
+# ── The inbox ──
 
 
 MAX_BATCH_BYTES = 2 * 1024 * 1024
@@ -98,7 +101,7 @@ class InboxJobBuilder(Protocol):
         ...
 
 
-# The store's types for the outbox in the application's database. See `relet.maintain.outbox`.
+# ── The outbox ──
 
 
 MAX_WAIT_US = MINUTE

@@ -11,7 +11,7 @@ from relet.rules.monitoring.health import UNSEEN_US, HealthState, HealthTally
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.monitoring.uptime import NO_HEARTBEAT, Outage
 
-# The rows of metrics: run statistics, event counts, queue depths and health.
+# ── Statistics and health ──
 
 
 class PendingStats(NamedTuple):
@@ -159,7 +159,7 @@ class Downtime(NamedTuple):
     because: str
 
 
-# The filter for querying job costs, and the rows that queries for costs and budgets return.
+# ── Costs and budgets ──
 
 
 class CostFilter(msgspec.Struct, frozen=True):

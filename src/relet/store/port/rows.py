@@ -1,4 +1,6 @@
-"""The row and filter types for reading jobs, workers, queues, limits, schedules and dead letters from the store."""
+"""The row and filter types for reading jobs, workers, queues, limits, schedules, dead letters, order keys, dependencies
+and batches from the store.
+"""
 
 import json
 from typing import Literal, NamedTuple
@@ -500,9 +502,6 @@ class DeadFilter(msgspec.Struct, frozen=True):
     limit: int = 50
 
 
-# The rows for order keys, which make jobs with the same key run one at a time.
-
-
 class LineRow(NamedTuple):
     """The jobs that share one order key and so run one at a time: the first job, and the number waiting behind it."""
 
@@ -510,9 +509,6 @@ class LineRow(NamedTuple):
     head: JobRow
     waiting: int
     """The number of jobs with this order key that are waiting for the first one to finish, counted up to 10,000."""
-
-
-# The rows that the store returns when it reads batches and the dependencies between jobs.
 
 
 class EdgeRow(NamedTuple):

@@ -1,4 +1,4 @@
-"""The rules that every store follows, and the names by which other modules refer to one.
+"""The rules that every store follows, the names by which modules refer to one, and its related protocols.
 
 `Store` is `RelationalStore`, the base class of all engines, and `Insights` is the class of its read-only queries. The
 docstring of each method there is its contract. Both names are only for annotations, so using one imports no SQL.
@@ -120,9 +120,6 @@ KnownClaims = Sequence[ClaimKey] | None
 
 Each entry is (job id, number of times that the job has been claimed).
 """
-
-
-# The protocol through which a store wakes an idle worker.
 
 
 class Notifier(Protocol):

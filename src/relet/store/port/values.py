@@ -573,14 +573,12 @@ class DeclareResult(NamedTuple):
     """
 
 
-# The status of an active/standby group, in which one worker claims jobs and the others wait to take over.
-#
-# The active role is called the group's "seat". The seat needs no lease of its own: a worker keeps it until the worker
-# steps down, exits or is declared dead.
-
-
 class Seat(msgspec.Struct, frozen=True):
-    """The status of an active/standby group of workers: which worker is active, and which one is to follow it."""
+    """The status of an active/standby group of workers: which worker is active, and which one is to follow it.
+
+    One worker of the group claims jobs, and the others wait to take over. The active role is called the group's "seat".
+    The seat needs no lease of its own: a worker keeps it until the worker steps down, exits or is declared dead.
+    """
 
     term: int = 0
     """How many times the active worker of this active/standby group has changed. 0 if no worker has been active yet."""

@@ -1,4 +1,7 @@
-"""Open psycopg connections with timeouts on every wait and every statement, so that no call can hang."""
+"""Open psycopg connections with timeouts on every wait and every statement, so that no call can hang.
+
+PostgreSQL's errors are converted into store errors, whose messages explain the effect on the data and what to do.
+"""
 
 from __future__ import annotations
 
@@ -117,6 +120,9 @@ _CLOCK = SystemClock()
 _POLL_HIDES_TIMEOUT = psycopg.__version__.startswith("3.2.")
 """Early releases of psycopg 3.2 report a socket as ready when its poll has timed out."""
 _QUICK_REPLY_US = 50 * MS
+
+
+# ── Connections and timeouts ──
 
 
 class Timeouts(NamedTuple):
@@ -412,7 +418,7 @@ def _receives_notifications(connection: DeadlineConnection, other: DeadlineConne
                 break
 
 
-# Convert PostgreSQL errors into store errors whose messages explain the effect on the data and what to do.
+# ── Errors ──
 
 
 CONNECTION_LOST = ("08", "57P")

@@ -1,4 +1,7 @@
-"""One PostgreSQL connection that runs named statements."""
+"""One PostgreSQL connection that runs named statements.
+
+A statement for many jobs can be derived from the statement for one job, so that the SQL need not be written twice.
+"""
 
 from __future__ import annotations
 
@@ -78,6 +81,39 @@ _TYPES_BY_SUFFIX = {
 
 _BEGIN = "begin isolation level read committed"
 _CLOCK = SystemClock()
+
+SET_STATEMENTS = frozenset(
+    (
+        *("insight_job", "job_state", "bulk_job_ties", "bulk_item_put", "flow_one", "stored_arguments"),
+        *("lock_running", "lock_waiting", "lock_scheduled", "lock_ready", "lock_finished"),
+        *("cancel_request", "cancel_finished", "purge_finished", "uncounted_add", "edge_close_all"),
+        *("cancel_unique", "cancel_waiting", "cancel_scheduled", "cancel_ready"),
+        *("reorder_job", "reorder_scheduled", "reorder_waiting", "reorder_due", "reorder_bounds"),
+        *("recall_ready", "recall_scheduled", "postpone_scheduled", "gate_waiter_leave"),
+        *("hold_waits_for_limit", "hold_mark", "bury_again", "outbox_drop_after"),
+        *("dead_lock", "dead_lock_epoch", "dead_letter", "dead_resolve", "dead_reopen"),
+        *("retry_ready", "retry_waiting", "retry_args", "retry_options", "retry_log"),
+        *("fan_out_exists", "edge_awaited", "share_queue", "deletion_blocker", "batch_of_job", "undo_job_exists"),
+        *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
+        *("erase_control", "erase_edges", "erase_steps", "erase_flow", "erase_idempotency_keys"),
+        *("idempotency_take", "idempotency_owner"),
+        *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
+        *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
+        *("late_claim", "late_keep_place", "counted_claim", "gate_blocks", "inbox_content"),
+        *("adapter_fields", "adapter_key_exists", "jobs_by_external_id", "audit_corrections_of", "audit_request"),
+        *("adapter_values", "adapter_value_put", "value_one"),
+        *backup_statements(),
+    )
+)
+"""The names of the single-job SQL statements that Relet automatically converts into bulk statements.
+
+Add a statement only if it meets both conditions:
+- It treats each job independently. A bulk statement cannot read what it has just written for another job.
+- If it is an `update` or a `delete`, it uses `:job_id` exactly once, as `column = :job_id`.
+"""
+
+
+# ── The connection ──
 
 
 def type_of(name: str) -> str:
@@ -464,45 +500,8 @@ def _require_open_transaction(connection: DeadlineConnection) -> None:
         )
 
 
-# Derive a SQL statement for many jobs from the statement for one job, so that the SQL need not be written twice.
-#
-# Each parameter becomes an array with one element per job. There are two forms, and both force an index lookup for each
-# job, whatever the table statistics say:
-# - A `select` or an `insert` runs as a lateral subquery for each job. It locks, inserts and returns rows in the given
-#   order.
-# - An `update` or a `delete` matches the job ids with `= any(...)`. It finds a job's other parameters by the position of
-#   its id in the array.
+# ── Statements for many jobs ──
 
-
-SET_STATEMENTS = frozenset(
-    (
-        *("insight_job", "job_state", "bulk_job_ties", "bulk_item_put", "flow_one", "stored_arguments"),
-        *("lock_running", "lock_waiting", "lock_scheduled", "lock_ready", "lock_finished"),
-        *("cancel_request", "cancel_finished", "purge_finished", "uncounted_add", "edge_close_all"),
-        *("cancel_unique", "cancel_waiting", "cancel_scheduled", "cancel_ready"),
-        *("reorder_job", "reorder_scheduled", "reorder_waiting", "reorder_due", "reorder_bounds"),
-        *("recall_ready", "recall_scheduled", "postpone_scheduled", "gate_waiter_leave"),
-        *("hold_waits_for_limit", "hold_mark", "bury_again", "outbox_drop_after"),
-        *("dead_lock", "dead_lock_epoch", "dead_letter", "dead_resolve", "dead_reopen"),
-        *("retry_ready", "retry_waiting", "retry_args", "retry_options", "retry_log"),
-        *("fan_out_exists", "edge_awaited", "share_queue", "deletion_blocker", "batch_of_job", "undo_job_exists"),
-        *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
-        *("erase_control", "erase_edges", "erase_steps", "erase_flow", "erase_idempotency_keys"),
-        *("idempotency_take", "idempotency_owner"),
-        *("enqueue_job", "enqueue_scheduled", "enqueue_ready", "unique_key_of", "unique_later_runs", "needed_parents"),
-        *("dependents_of", "dependent_edges", "dependent_waiting", "dependent_log", "fan_out_lock"),
-        *("late_claim", "late_keep_place", "counted_claim", "gate_blocks", "inbox_content"),
-        *("adapter_fields", "adapter_key_exists", "jobs_by_external_id", "audit_corrections_of", "audit_request"),
-        *("adapter_values", "adapter_value_put", "value_one"),
-        *backup_statements(),
-    )
-)
-"""The names of the single-job SQL statements that Relet automatically converts into bulk statements.
-
-Add a statement only if it meets both conditions:
-- It treats each job independently. A bulk statement cannot read what it has just written for another job.
-- If it is an `update` or a `delete`, it uses `:job_id` exactly once, as `column = :job_id`.
-"""
 
 _PARAMETER = re.compile(r"\$(\d+)::(\w+)")
 _INSERT = re.compile(r"(insert into \S+ \(.*?\))\s(.*?)(\s(?:on conflict|returning) .*)?", re.DOTALL)
@@ -516,7 +515,15 @@ def bind_set(statement: Prepared, rows: Sequence[Params]) -> Bound:
 
 @cache
 def set_form(statement: Prepared) -> Prepared:
-    """Convert a SQL statement for one job into a statement for many jobs, in which each parameter is an array."""
+    """Convert a SQL statement for one job into a statement for many jobs, in which each parameter is an array.
+
+    There are two forms, and both force an index lookup for each job, whatever the table statistics say:
+
+    - A `select` or an `insert` runs as a lateral subquery for each job. It locks, inserts and returns rows in the given
+      order.
+    - An `update` or a `delete` matches the job ids with `= any(...)`. It finds a job's other parameters by the position
+      of its id in the array.
+    """
     sql = statement.sql.decode()
     if sql.startswith(("update", "delete")):
         sql = _for_any_id(sql, statement.names.index("job_id") + 1)

@@ -2,6 +2,10 @@
 
 The user's statements run with the server's default timeouts and planner settings. Relet switches back to its own
 settings before it saves the job's outcome. That write must be fast, because other workers wait for its locks.
+
+The transaction of a `ctx.transaction()` is marked with its run, so that a later run can end it. The mark is a suffix of
+`application_name`. An advisory lock would take a query, after which the task could no longer choose its isolation
+level. Like the lock, the name ends with the transaction, also behind a pooler.
 """
 
 from __future__ import annotations
@@ -43,6 +47,9 @@ AFTER_CHECKPOINT = applying(
     b"relet_after_checkpoint", {"idle_in_transaction_session_timeout": str(STATEMENT_MS)} | LOST_HOST_SETTINGS
 )
 """A checkpoint takes the same lock, but the user's statements may follow it."""
+
+
+# ── The transaction ──
 
 
 class PostgresEffects(RelationalEffects):
@@ -124,10 +131,7 @@ class PostgresEffects(RelationalEffects):
         super().roll_back()
 
 
-# Mark the transaction of a `ctx.transaction()` with its run, and end the transactions of earlier runs.
-#
-# The mark is a suffix of `application_name`. An advisory lock would take a query, after which the task could no longer
-# choose its isolation level. Like the lock, the name ends with the transaction, also behind a pooler.
+# ── The transactions of earlier runs ──
 
 
 OWN_NAME_CHARS = 25

@@ -1,4 +1,7 @@
-"""Connect to PostgreSQL on demand, and reconnect when the connection is lost or its server is no longer the primary."""
+"""Connect to PostgreSQL on demand, and reconnect when the connection is lost or its server is no longer the primary.
+
+A transaction-mode pooler delivers no notifications, so `DirectListener` listens for them on a direct connection.
+"""
 
 from __future__ import annotations
 
@@ -49,6 +52,9 @@ OWN_CHANNEL_LOCK = 1919249510
 _NAMED_LANE = re.compile(r"(now|backup) (-?[0-9]{1,10}) (.+)")
 _CLOCK = SystemClock()
 _ALREADY_IN_USE = nullcontext()
+
+
+# ── Reconnecting ──
 
 
 class ReconnectingConnection:
@@ -426,7 +432,7 @@ class ReconnectingConnection:
         self._limit.forget(self)
 
 
-# Listen for notifications on a direct connection, because a transaction-mode pooler delivers none.
+# ── Listening past a pooler ──
 
 
 RETRY_US = SECOND

@@ -1,7 +1,7 @@
-"""The PostgreSQL store.
+"""The PostgreSQL store, and its read-only queries about the server.
 
-It inherits the engine-independent methods, and adds single-statement versions of enqueueing jobs, claiming jobs and
-writing their outcomes.
+The store inherits the engine-independent methods, and adds single-statement versions of enqueueing jobs, claiming jobs
+and writing their outcomes.
 """
 
 from __future__ import annotations
@@ -92,6 +92,9 @@ DROP_DAY_TIMEOUT_US = 600 * SECOND
 
 It can be long, because only the background task that deletes old jobs waits for this.
 """
+
+
+# ── The store ──
 
 
 class PostgresStore(RelationalStore):
@@ -459,11 +462,7 @@ def drop_oldest_day(db: PostgresDbConnection, older_us: int) -> int | None:
     return None
 
 
-# Read which jobs a worker still owns, and whether an operator has asked it to stop or to cancel a job.
-#
-# A worker makes this check every second, but usually only for the jobs that it knows it is running. It rarely asks for
-# the list of all its jobs, because that query can be slow. Each finished job leaves a dead index entry behind, and
-# vacuum cannot remove those while an old transaction is open.
+# ── The claims and requests of a worker ──
 
 
 LIST_CLAIMS_TIMEOUT_MS = 2_000
@@ -474,7 +473,12 @@ If the query times out, the renewal checks only the jobs that the worker reports
 
 
 def read_session_state(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
-    """Return the jobs that a worker still owns (only those in `known`, if given), and any operator requests for it."""
+    """Return the jobs that a worker still owns (only those in `known`, if given), and any operator requests for it.
+
+    A worker makes this check every second, but usually only for the jobs that it knows it is running. It rarely asks
+    for the list of all its jobs, because that query can be slow. Each finished job leaves a dead index entry behind,
+    and vacuum cannot remove those while an old transaction is open.
+    """
     if known is None:
         return recovery.read_session_status(tx, session_id)
     known_ids = ids([job_id for job_id, _ in known])
@@ -517,7 +521,7 @@ def read_state_with_all_claims(db: PostgresDbConnection, session_id: bytes, know
         return read_session_state(tx, session_id, known)
 
 
-# Read PostgreSQL's schema version, durability settings, size and connection statistics.
+# ── Facts about the server ──
 
 
 _PROBE = "doctor"
@@ -528,7 +532,10 @@ No worker has this id, so the test does not wake any worker.
 
 
 class PostgresInsights(RelationalInsights):
-    """The store's read-only queries, extended with facts about PostgreSQL."""
+    """The store's read-only queries, extended with facts about PostgreSQL.
+
+    These are its schema version, durability settings, size and connection statistics.
+    """
 
     def __init__(self, db: PostgresDbConnection) -> None:
         super().__init__(db)

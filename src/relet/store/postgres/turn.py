@@ -1,6 +1,8 @@
 """Save the outcomes of a worker's successful jobs and claim new jobs for it, all in one SQL statement.
 
 This is the fast path of `Store.turn`.
+
+Log lines, progress and finished flow steps are sent together with that statement, so they need no extra round trip.
 """
 
 from __future__ import annotations
@@ -59,6 +61,9 @@ _SEQ = attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
+
+
+# ── The turn ──
 
 
 class TurnStatementResult(msgspec.Struct, frozen=True):
@@ -477,9 +482,7 @@ def _run_autocommit_turn(
             tx.wire.meanwhile = None
 
 
-# Save log lines, progress and finished flow steps without an extra round trip to the database.
-#
-# They are sent together with the statement that saves a worker's job outcomes and claims new jobs.
+# ── Logs, progress and flow steps ──
 
 
 _COLUMNS = {

@@ -1,6 +1,7 @@
 """The store methods for operators.
 
-This module implements saved searches and the history of app releases. The other methods come from other modules.
+This module implements the history of failure causes, saved searches and the history of app releases. The other methods
+come from other modules.
 """
 
 from __future__ import annotations
@@ -24,13 +25,15 @@ from relet.store.jobs.muting import MAX_DEAD_EXAMINED
 from relet.store.port.problems import ReadyJob
 from relet.store.relational.webhooks import subscribed_webhooks
 
-# Store the history of failure causes (groups of dead letters with similar errors), and notify webhooks of them.
-#
-# The history records when each cause first appeared and when it recurred, and an operator's note on it.
+# ── Failure causes ──
 
 
 class CauseMethods(StoreMethods):
-    """Store methods that record when each group of similar failures first appeared and when it came back."""
+    """Store methods that record when each group of similar failures first appeared and when it came back.
+
+    Such a group of dead letters is called a failure cause. Its history also holds an operator's note, and webhooks are
+    notified of it.
+    """
 
     @retry_transient
     def track_causes(self, since: int = 0) -> None:
@@ -128,6 +131,8 @@ class CauseReading(StoreMethods):
         with self._db.read() as tx:
             return _read_histories(tx, causes)
 
+
+# ── All methods for operators ──
 
 KEEP_CAUSES_US = 90 * DAY
 

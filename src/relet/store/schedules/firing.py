@@ -1,6 +1,10 @@
 """Create the jobs of schedules that are due, which is called firing them.
 
 The jobs are created in the same transaction that locks the schedules.
+
+A schedule that was disabled after repeated failures runs as a trial at some of its due times, and is enabled again when
+a run succeeds. Until then, its column `next_at` says when to consider the next trial, not when the next regular run is
+due.
 """
 
 from __future__ import annotations
@@ -38,6 +42,9 @@ from relet.store.schedules.reading import (
 
 MakeIds = Callable[[int], list[bytes]]
 """A function that returns the requested number of new job ids."""
+
+
+# ── Firing ──
 
 
 class PlannedRun(NamedTuple):
@@ -317,10 +324,7 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None, now: int) 
     )
 
 
-# Re-enable schedules that were disabled after repeated failures, once they work again.
-#
-# A disabled schedule runs as a trial at some of its due times, and is enabled again when a run succeeds. Until then,
-# its column `next_at` says when to consider the next trial, not when the next regular run is due.
+# ── Trials of disabled schedules ──
 
 
 RECHECK_US = MINUTE

@@ -72,6 +72,9 @@ MAX_BACKFILL_RUNS = 1_000
 """The most runs that one backfill call creates."""
 
 
+# ── Schedules ──
+
+
 class ScheduleMethods(StoreMethods, ABC):
     """Store methods for schedules, which create jobs at due times, when triggered, or continuously.
 
@@ -453,11 +456,14 @@ def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None
         tx.run("schedule_set_progress", **progress_params(row.definition.name, updated))
 
 
-# Correct stored due times after the clock was set back or the rules of a time zone have changed.
+# ── Correcting due times ──
 
 
 class DueTimeMethods(StoreMethods):
-    """Store methods that correct the due times of retries and schedules."""
+    """Store methods that correct the due times of retries and schedules.
+
+    This is needed after the clock was set back, or the rules of a time zone have changed.
+    """
 
     def correct_retries(self, limit: int) -> int:
         """Correct the due times of job retries that were scheduled while the system clock was wrongly ahead.
@@ -518,7 +524,7 @@ def _correct_retries(tx: Tx, selection: Selection) -> int:
     return len(retries)
 
 
-# Find out when the schedules must next be checked for jobs to create, without locking any of them.
+# ── The time of the next check ──
 
 
 MAX_DORMANT = 200
@@ -526,7 +532,10 @@ MAX_DORMANT = 200
 
 
 def next_check_at(tx: Tx) -> int | None:
-    """Return the time of the next check, or None if none is needed until something changes."""
+    """Return the time of the next check, or None if none is needed until something changes.
+
+    A check looks for the jobs that schedules must create. Finding its time locks none of the schedules.
+    """
     code = DeployedCode(tx)
     *times, now, unreported = tx.all("schedule_next", after_at=FAR_PAST)[0]
     if unreported or any(_finished_waiting(tx, code)):
@@ -568,13 +577,15 @@ def _only_dormant_are_due(tx: Tx, code: DeployedCode, now: int) -> bool:
         return False
 
 
-# Give the waiting runs of a routine its new task name, after its function has moved to another module.
-#
-# No worker could start a run with the old name, and that run would keep all later runs from starting.
+# ── Moved routines ──
 
 
 class MovedRoutineMethods(StoreMethods):
-    """The store method for routines whose task name has changed."""
+    """The store method for routines whose task name has changed.
+
+    After a routine's function has moved to another module, its waiting runs get the new name. No worker could start a
+    run with the old name, and that run would keep all later runs from starting.
+    """
 
     def rename_waiting_runs(self, limit: int) -> RenamedRuns:
         """Give up to `limit` waiting runs their routine's new task name, if the live workers know only that name."""

@@ -1,4 +1,7 @@
-"""One SQLite connection, which runs Relet's SQL statements by name and manages their transactions."""
+"""One SQLite connection, which runs Relet's SQL statements by name and manages their transactions.
+
+`FairLock` keeps a connection that writes without pause from starving the other writers of the file.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +41,9 @@ MAX_RECORDED_WAITS = 100
 _BEGIN_WRITE = "begin immediate"
 _SYNCHRONOUS_NORMAL = 1
 """The value of `pragma synchronous` for NORMAL."""
+
+
+# ── The connection ──
 
 
 class SqliteDbConnection:
@@ -405,14 +411,7 @@ _BUSY_IN_OTHER_THREAD = (
 )
 
 
-# Keep a connection that writes without pause from starving the other writers of a SQLite file.
-#
-# SQLite has no queue for its write lock. Waiting connections poll, and rarely hit the short gap between two commits of
-# a busy writer. A connection that has waited for a while therefore signals this by binding a socket address. A writer
-# that has only just committed checks for that signal, and pauses to let the waiting connection go first.
-#
-# The signal is only a hint, and SQLite's lock still decides. It works only on Linux, which has abstract socket
-# addresses.
+# ── Taking turns with other writers ──
 
 
 ANNOUNCE_AFTER_US = 4 * MS
@@ -440,6 +439,13 @@ class FairLock:
     """Makes a connection take turns with other writers to the SQLite file at `path`, so that none of them starves.
 
     It does nothing if `path` is empty.
+
+    SQLite has no queue for its write lock. Waiting connections poll, and rarely hit the short gap between two commits
+    of a busy writer. A connection that has waited for a while therefore signals this by binding a socket address. A
+    writer that has only just committed checks for that signal, and pauses to let the waiting connection go first.
+
+    The signal is only a hint, and SQLite's lock still decides. It works only on Linux, which has abstract socket
+    addresses.
     """
 
     def __init__(self, path: str, clock: Clock) -> None:

@@ -21,10 +21,7 @@ from relet.store.connections.proxies import without_proxies
 from relet.store.db.db_connection import Row
 from relet.store.db.tables import missing_table_error
 
-# Give a standard library `sqlite3` connection the commonly used parts of apsw's interface.
-#
-# On `sqlite://`, `ctx.transaction()` yields an apsw connection, unless the application has opened the file with
-# `sqlite3`. The same task code must work with both.
+# ── apsw's interface for `sqlite3` ──
 
 
 Values = Any
@@ -77,7 +74,11 @@ class Cursor(sqlite3.Cursor):
 
 
 class Connection(sqlite3.Connection):
-    """A `sqlite3` connection with apsw's most common methods. Other apsw attributes raise AttributeError."""
+    """A `sqlite3` connection with apsw's most common methods. Other apsw attributes raise AttributeError.
+
+    On `sqlite://`, `ctx.transaction()` yields an apsw connection, unless the application has opened the file with
+    `sqlite3`. The same task code must work with both.
+    """
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -148,6 +149,9 @@ def _split_statements(sql: str, values: Values) -> Iterator[tuple[str, Values]]:
             yield text, values[used : used + count]
             used += count
         text = ""
+
+
+# ── Drivers ──
 
 
 def has_wal_reset_bug(library: tuple[int, ...]) -> bool:
@@ -325,6 +329,8 @@ class SharedDriver(StdlibDriver):
 
     connection = Connection
 
+
+# ── Errors ──
 
 ERRORS = (apsw.Error, sqlite3.Error)
 """The base exception classes of the two SQLite libraries, apsw and sqlite3."""

@@ -1,7 +1,8 @@
-"""Ensure that this process never has a database file open with both apsw and `sqlite3` at once.
+"""Keep the locks on a SQLite file valid across libraries and forks, and detect when the caller holds the write lock.
 
-File locks belong to the process. When one library closes the file, that also drops the locks that the other library
-relies on, which can corrupt the database (sqlite.org, "How To Corrupt An SQLite Database File", 2.2).
+This process must never have a database file open with both apsw and `sqlite3` at once. File locks belong to the
+process. When one library closes the file, that also drops the locks that the other library relies on, which can corrupt
+the database (sqlite.org, "How To Corrupt An SQLite Database File", 2.2).
 
 Relet prefers apsw, which bundles a recent SQLite. A Python audit hook notices when the application is about to open the
 same file with `sqlite3`. It then closes Relet's apsw connections between two transactions, and Relet uses `sqlite3` for
@@ -50,6 +51,9 @@ The check is delayed because it is expensive.
 
 BUSY_RETRIES = 5_000
 """How many times to try, once per millisecond, to read the file name of a busy apsw connection."""
+
+
+# ── One library for each file ──
 
 
 class LibraryUser(Protocol):
@@ -259,10 +263,7 @@ def _has_open(connection: apsw.Connection, file_stat: os.stat_result) -> bool:
     return False
 
 
-# Detect when Relet waits for SQLite's write lock while the calling code itself holds that lock.
-#
-# This deadlock happens if the application has a transaction open on the same file through `sqlite3`. The check runs
-# only after a call has already waited for the lock, so it can afford to take some milliseconds.
+# ── The caller's own transaction ──
 
 
 _CHECKOUTS: ContextVar[tuple[tuple[weakref.ref[Any], int], ...]] = ContextVar("relet_pooled", default=())
@@ -337,6 +338,9 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
     """Return whether the caller has a transaction open on this file through `sqlite3`.
 
     `origins` maps the `id` of each known connection to its file and to the task or thread that created it.
+
+    If so, Relet would wait for a write lock that the calling code itself holds. The check for this deadlock runs only
+    after a call has already waited for the lock, so it can afford to take some milliseconds.
     """
     caller = caller_id()
     # An asyncio task that waits for a SQLite lock blocks its whole thread, so check the thread's connections too.
@@ -395,12 +399,7 @@ def _is_thread_bound(connection: sqlite3.Connection) -> bool:
     return any(refused)
 
 
-# After a fork, make the child take the file locks that SQLite believes it already holds.
-#
-# A child inherits its parent's connections, but not their file locks. One of these locks tells other processes that the
-# database is in use. Without it, another process could think that it is the last user, and delete the write-ahead log
-# that the child is still writing. The child therefore takes the locks right after the fork, and the parent waits until
-# it has.
+# ── Forks ──
 
 
 SHARED_LOCK_RANGE = (0x40000002, 510)
@@ -413,7 +412,13 @@ CHILD_TIMEOUT_S = 1.0
 
 
 class ForkLockHandlers:
-    """Locks the open SQLite files again in a forked process, because a fork does not inherit file locks."""
+    """Locks the open SQLite files again in a forked process, because a fork does not inherit file locks.
+
+    A child inherits its parent's connections, but not their file locks. One of these locks tells other processes that
+    the database is in use. Without it, another process could think that it is the last user, and delete the write-ahead
+    log that the child is still writing. The child therefore takes the locks right after the fork, and the parent waits
+    until it has.
+    """
 
     def __init__(self, files: Callable[[], Iterable[str]]) -> None:
         """Arrange for each forked child to take its own locks on the open SQLite files.

@@ -1,4 +1,8 @@
-"""Migrate a SQLite file to the current schema. This happens automatically when the store is opened."""
+"""Migrate a SQLite file to the current schema. This happens automatically when the store is opened.
+
+An in-memory store is initialized by copying a template database instead. Each test creates its own store, and running
+the migrations would take longer than most tests.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,9 @@ from relet.store.sqlite.tx import statements
 
 _TABLE = """create table if not exists relet_schema_version (
     version integer primary key, floor integer not null, applied_at integer not null)"""
+
+
+# ── Migrating ──
 
 
 def version(driver: Driver) -> tuple[int, int]:
@@ -108,9 +115,7 @@ def split_statements(text: str) -> Iterator[str]:
             in_trigger = False
 
 
-# Initialize an in-memory store by copying a template database.
-#
-# Each test creates its own store, and running the migrations would take longer than most tests.
+# ── In-memory stores ──
 
 
 _COPY_LOCK = ProcessLock()

@@ -1,7 +1,7 @@
-"""The SQLite store.
+"""The SQLite store, and its read-only queries about the database.
 
-It inherits the engine-independent methods, and has faster versions of those that enqueue jobs, claim jobs and write the
-outcomes of runs.
+The store inherits the engine-independent methods, and has faster versions of those that enqueue jobs, claim jobs and
+write the outcomes of runs.
 """
 
 from __future__ import annotations
@@ -58,6 +58,9 @@ _SLOW_PATH_FLAGS = ~(FAST_SUCCESS_FLAGS | ADMISSION_FLAGS)
 
 _WEBHOOK_SOURCES = ("finished", "dead", "attempt", "pause", "queue", "schedule", "breaker", "health")
 """The sources of webhook events. Each has a database trigger, which exists only while a webhook is active."""
+
+
+# ── The store ──
 
 
 class SqliteStore(RelationalStore):
@@ -278,14 +281,17 @@ def sync_webhook_triggers(tx: Tx) -> None:
         tx.all(f"trigger_{'create' if active else 'drop'}_{name}")
 
 
-# Read SQLite's schema version, durability settings and size.
+# ── Facts about the database ──
 
 
 _SYNCHRONOUS = ("off", "normal", "full", "extra")
 
 
 class SqliteInsights(RelationalInsights):
-    """The store's read-only queries, extended with facts about SQLite."""
+    """The store's read-only queries, extended with facts about SQLite.
+
+    These are its schema version, durability settings and size.
+    """
 
     def __init__(self, db: SqliteDbConnection) -> None:
         super().__init__(db)

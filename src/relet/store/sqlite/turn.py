@@ -1,6 +1,8 @@
-"""Fast bulk statements with which a worker on SQLite saves the outcomes of jobs and claims new ones.
+"""Fast bulk statements with which a worker on SQLite saves the outcomes of jobs, and claims new ones within the limits of
+their queues.
 
-The functions work on raw rows instead of `Claim` objects, so that benchmarks can time the statements alone.
+The functions that run these statements work on raw rows instead of `Claim` objects, so that benchmarks can
+time the statements alone.
 """
 
 from __future__ import annotations
@@ -48,6 +50,9 @@ Spreading that work over the transaction lets Python and SQLite run in parallel.
 
 Success = tuple[bytes, int, str | None]
 """A successful run as (job id, number of times that the job has been claimed, result)."""
+
+
+# ── Settling and claiming ──
 
 
 def move_to_succeeded(
@@ -169,9 +174,7 @@ def claim_from_many_lanes(tx: SqliteTx, session_id: bytes, request: ClaimRequest
     return claims
 
 
-# Apply the concurrency and rate limits of queues while claiming jobs on SQLite.
-#
-# SQLite has only one writer, so the counts of running and started jobs cannot change before the commit.
+# ── The limits of queues ──
 
 
 _COUNTED = int(Flag.COUNTED)
@@ -179,7 +182,10 @@ _RESUMES = int(Flag.RESUMES)
 
 
 class ClaimLimits:
-    """The concurrency and rate limits of the queues in one claim request, and the capacity that each queue has left."""
+    """The concurrency and rate limits of the queues in one claim request, and the capacity that each queue has left.
+
+    SQLite has only one writer, so the counts of running and started jobs cannot change before the commit.
+    """
 
     def __init__(self, tx: SqliteTx, session_id: bytes, request: ClaimRequest, now: int) -> None:
         self._tx = tx

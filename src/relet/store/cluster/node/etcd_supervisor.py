@@ -1,4 +1,7 @@
-"""Join the cluster, and keep the node's etcd running and maintained."""
+"""Join the cluster, and keep the node's etcd running and maintained.
+
+etcd is not started if it could harm the other members, for example because its version is incompatible with theirs.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +36,7 @@ from relet.store.cluster.node.state import NodeContext, check_ports
 from relet.store.cluster.obstacles import CannotStart, Obstacle
 from relet.store.cluster.peers import REQUEST_TIMEOUT_US, fetch_statuses
 
-# Join the cluster and keep the node's etcd running.
-#
-# etcd is not started if it could harm the other members, for example because its version is incompatible with theirs.
+# ── Starting etcd ──
 
 
 STABLE_US = 10 * SECOND
@@ -138,9 +139,7 @@ def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
     raise refusal
 
 
-# Maintain a cluster node's etcd server.
-#
-# This records etcd's versions and member list. If etcd runs out of space, it frees space and clears etcd's alarm.
+# ── Maintenance ──
 
 
 INSPECT_US = 5 * SECOND
@@ -163,6 +162,8 @@ class EtcdMaintenance:
     """Records etcd's versions and members, and frees its space.
 
     This runs in its own thread, because shrinking etcd's file can take minutes.
+
+    If etcd runs out of space, this frees space and clears etcd's alarm.
     """
 
     def __init__(self, node: NodeContext) -> None:

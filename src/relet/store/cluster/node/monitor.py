@@ -1,7 +1,10 @@
-"""Check that this node can reach a majority of the cluster, and keep dead or stuck writers from blocking others.
+"""Check that this node can reach a majority and has a correct clock, and keep dead or stuck writers from blocking others.
 
 Processes wait in a queue for their turn to write to the cluster. The monitor removes a process from that queue if it
 has died or is stuck. The monitor itself never waits for the local database's lock, which a stuck process may hold.
+
+The node refuses writes until another node has confirmed its clock. A single write with a wrong clock can run next
+week's jobs and time out waiting flows, which cannot be undone.
 """
 
 from __future__ import annotations
@@ -35,6 +38,9 @@ MAX_UNLOCKED_CHECKS = 4
 Processes take turns to write to the cluster, and a live one locks the database as soon as its turn comes. A dead one is
 removed from the queue, so that the next process gets its turn.
 """
+
+
+# ── The majority and the writers ──
 
 
 class Monitor:
@@ -143,9 +149,7 @@ class Monitor:
         return other in node_statuses and node_statuses[other].has_majority
 
 
-# Compare the node's clock with those of the other nodes, and refuse writes until one of them has confirmed it.
-#
-# A single write with a wrong clock can run next week's jobs and time out waiting flows, which cannot be undone.
+# ── The clock ──
 
 
 MAX_CLOCK_ERROR_US = 10 * SECOND

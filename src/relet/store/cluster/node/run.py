@@ -1,4 +1,4 @@
-"""The entry point of the node process, which starts the node's threads and its etcd."""
+"""The entry point of the node process, which starts the node's threads, its HTTPS server and its etcd."""
 
 from __future__ import annotations
 
@@ -32,6 +32,8 @@ from relet.store.cluster.node.periodic import ROUND_US, PeriodicTasks
 from relet.store.cluster.node.state import NodeContext, WriterQueue, unreachable_ports
 from relet.store.cluster.replica import Damaged, connect
 from relet.store.sqlite.open import refuse_network
+
+# ── The process ──
 
 
 def run_node(cluster: Cluster, version: str, emit: Emitter, stop: Event) -> None:
@@ -80,14 +82,17 @@ def _run_loop(step: Callable[[], None], pause_us: int, stop: Event, errors: list
             stop.set()
 
 
-# The node's HTTPS server, which serves its status, its logs and snapshots of its replica. `peers.py` is the client.
+# ── The HTTPS server ──
 
 
 TIMEOUT_S = 30
 
 
 class NodeServer(ThreadingTCPServer):
-    """An HTTPS server that accepts only clients with a certificate from the cluster's authority."""
+    """An HTTPS server that accepts only clients with a certificate from the cluster's authority.
+
+    It serves the node's status, its logs and snapshots of its replica. `peers.py` is the client.
+    """
 
     allow_reuse_address = True
     daemon_threads = True

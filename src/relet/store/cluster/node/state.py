@@ -1,4 +1,7 @@
-"""The state that the threads of a node process share: its identity, its status and its reasons to refuse writes."""
+"""The state that the threads of a node process share, and the check of the node's ports before it joins the cluster.
+
+The state consists of the node's identity, its status, its reasons to refuse writes and its copy of the writers' queue.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +28,8 @@ from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.log_files import LogFile
 from relet.store.cluster.obstacles import CannotStart, Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus, request_port_check
+
+# ── Shared state ──
 
 
 class NodeContext:
@@ -101,11 +106,6 @@ class NodeContext:
             self.emit("node.obstructed", obstacle=text, next_step=step)
 
 
-# A node's local copy of the queue in which the cluster's nodes wait to write.
-#
-# The queue exists only for fairness between the nodes. Writes are correct without it.
-
-
 class FrontNode(NamedTuple):
     """The cluster node that is allowed to write now, while other nodes wait for it to finish."""
 
@@ -119,6 +119,8 @@ class WriterQueue:
     """This node's copy of the list of processes that are waiting to write to the cluster. Thread-safe.
 
     The real list is in etcd. Each waiting process has one key there, called its ticket.
+
+    The queue exists only for fairness between the nodes. Writes are correct without it.
     """
 
     def __init__(self, node: int, clock: Clock) -> None:
@@ -188,17 +190,18 @@ class WriterQueue:
         return FrontNode(node, now - self._front[1], max(int(ticket.value) for ticket in own), own)
 
 
-# Check that a node's ports work before the node joins the cluster.
-#
-# A new node counts towards the quorum as soon as it joins. If an unreachable node joined a one-node cluster, the
-# cluster would lose its quorum. It could then not even remove that node again.
+# ── Ports ──
 
 
 CONNECT_TIMEOUT_S = 2
 
 
 def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> None:
-    """Raise CannotStart if etcd's ports are in use locally, or if this node and `member` cannot reach each other."""
+    """Raise CannotStart if etcd's ports are in use locally, or if this node and `member` cannot reach each other.
+
+    A new node counts towards the quorum as soon as it joins. If an unreachable node joined a one-node cluster, the
+    cluster would lose its quorum. It could then not even remove that node again.
+    """
     with ExitStack() as listeners:
         for address in (own.client.listen_address, own.peer.listen_address):
             try:
