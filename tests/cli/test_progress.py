@@ -13,7 +13,7 @@ from tests.cli.conftest import Cli, SampleStore
 def test_progress_goes_to_stderr_only_if_that_is_a_terminal(
     cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch, terminal: bool
 ):
-    monkeypatch.setattr(host, "INTERVAL_US", 0)
+    monkeypatch.setattr(host, "PROGRESS_INTERVAL_US", 0)
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
     shop.add(3)
     listed = cli("jobs", "ls", "--json", "--url", shop.url)

@@ -583,11 +583,7 @@ def _common_transaction(calls: Sequence[Call[Any]], tx: object | None) -> object
     return next(iter(distinct.values()), None)
 
 
-# Handle two risks of calling `task.enqueue` inside a job.
-#
-# - The job may be lost. If a task with a unique key enqueues its own next page, the new job looks like a duplicate of
-#   the running one.
-# - In a flow, the job may be enqueued twice, because a flow reruns its code each time it resumes.
+# ── Enqueues from inside a job ──
 
 
 def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> Sequence[NewJob]:

@@ -1,6 +1,8 @@
 """`CommandHost`, which gives CLI commands access to the store without importing the user's App.
 
 Commands such as listing or cancelling jobs therefore need only a store URL.
+
+`ScanProgress` shows how far a long search or bulk change has come.
 """
 
 from __future__ import annotations
@@ -268,10 +270,7 @@ def current_user() -> str:
     return f"{user_name()}@{node_name()}".encode("ascii", "replace").decode()
 
 
-# Show how far a long search or bulk change has come.
-
-
-INTERVAL_US = 2 * SECOND
+PROGRESS_INTERVAL_US = 2 * SECOND
 
 
 class ScanProgress:
@@ -288,7 +287,7 @@ class ScanProgress:
         self._searched += searched
         self._changed += changed
         now = self._clock.steady()
-        if now - self._printed_at >= INTERVAL_US and self._out.stderr.isatty():
+        if now - self._printed_at >= PROGRESS_INTERVAL_US and self._out.stderr.isatty():
             self._printed_at = now
             totals = {"searched": self._searched, "changed": self._changed}
             parts = [f"{verb} {count:,} jobs" for verb, count in totals.items() if count]

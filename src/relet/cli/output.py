@@ -1,6 +1,8 @@
 """Print a command's data on stdout and its messages on stderr, as text for users or as JSON for programs.
 
 All text that comes from jobs is sanitized here, and only here: control characters are escaped and secrets are redacted.
+
+Tables are formatted to fit the screen. A state is always shown as a word. Its colour and glyph are optional additions.
 """
 
 from __future__ import annotations
@@ -20,9 +22,7 @@ from relet.cli.width import terminal_width
 from relet.records.record import safe_text, to_output
 from relet.runtime.platform.terminal import enable_ansi_codes
 
-# Format tables that fit the screen, and apply colours.
-#
-# A state is always shown as a word. Its colour and glyph are optional additions.
+# ── Tables and colours ──
 
 
 MIN_COLUMN_WIDTH = 6
@@ -162,6 +162,8 @@ def _display_width(text: str) -> int:
         return len(text)
     return sum(0 if unicodedata.combining(c) else 2 if unicodedata.east_asian_width(c) in "WF" else 1 for c in text)
 
+
+# ── Printing and prompts ──
 
 TYPED_CONFIRMATION_THRESHOLD = 1_000
 """To confirm a change of more items than this, the user must type the action's name instead of "y"."""

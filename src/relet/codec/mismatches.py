@@ -1,4 +1,11 @@
-"""Compare JSON with a type hint, to find what decoding would drop, round or misread."""
+"""Compare JSON with a type hint, to find what decoding would drop, round or misread.
+
+- Stored JSON may have fields and values that another version of the code has written.
+- Decoders silently round in two cases. They turn any integer into a `float`, and pydantic reads a number for a
+  `Decimal` through a float.
+- One task's result may change between bytes and text when another task takes it as an argument. Bytes are stored as
+  Base64 text, so the stored JSON cannot tell the two apart. The two type hints can.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +25,7 @@ from relet.formats.envelope import PREFIX
 from relet.formats.textsafe import one_line
 from relet.introspection.pydantic import has_validators_or_serializers
 
-# Compare stored JSON with a type hint, to find the fields and values that another version of the code has written.
+# ── Unknown fields and values ──
 
 
 _Steps = list[str | int]
@@ -121,10 +128,7 @@ def _parse(text: str) -> Any:
     return None
 
 
-# Match the numbers in plain JSON to a type hint, so that decoding does not round them.
-#
-# Decoders silently round in two cases. They turn any integer into a `float`, and pydantic reads a number for a
-# `Decimal` through a float.
+# ── Rounded numbers ──
 
 
 _Path = tuple[str | int, ...]
@@ -209,9 +213,7 @@ def _replace_numbers(shape: Shape, value: Any, replace: _Replace, path: _Path = 
     return members if container.kind is dict else list(members.values())
 
 
-# Detect that one task's result would change between bytes and text when another task takes it as an argument.
-#
-# Bytes are stored as Base64 text, so the stored JSON cannot tell the two apart. The two type hints can.
+# ── Bytes and text ──
 
 
 ANY_VALUE: Any = object()

@@ -1,4 +1,9 @@
-"""Convert between a task's Python parameters and the JSON object in which a job's arguments are stored."""
+"""Convert between a task's Python parameters and the JSON object in which a job's arguments are stored.
+
+In a chain of jobs, the result of the previous job becomes the first argument of the next. That result does not exist
+yet when the next job is enqueued, so the job is stored without its first argument. The job's option `input` says which
+parent jobs supply the argument. The worker adds their results to the stored arguments before it decodes them.
+"""
 
 from __future__ import annotations
 
@@ -177,11 +182,7 @@ def binding_error(signature: inspect.Signature, args: tuple[Any, ...], kwargs: M
     return ""
 
 
-# In a chain of jobs, pass the result of the previous job to the next job as its first argument.
-#
-# That result does not exist yet when the next job is enqueued, so the job is stored without its first argument. The
-# job's option `input` says which parent jobs supply the argument. The worker adds their results to the stored arguments
-# before it decodes them.
+# ── The input of a job in a chain ──
 
 
 InputShape = int | list[Any]

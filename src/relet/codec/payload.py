@@ -7,7 +7,11 @@
 
 Dictionaries keep their order. Sets are sorted if a type hint declares them, and the JSON is not indented, so the same
 call produces the same text in every process. External text is parsed by `parse_json`, which also refuses duplicate
-keys, and keeps the digits of numbers (`relet.codec.payload`).
+keys, and keeps the digits of numbers.
+
+JSON parsers turn `12345678901234567.89` into a float, which rounds it. Relet parses requests, files and command lines
+before it knows which numbers are meant for a `Decimal`. It therefore keeps each number's text, and stores that text.
+The task's type hint then decides how the number is read.
 """
 
 from __future__ import annotations
@@ -456,11 +460,7 @@ def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a valid JSON number")
 
 
-# Parse JSON without losing the digits of its numbers.
-#
-# JSON parsers turn `12345678901234567.89` into a float, which rounds it. Relet parses requests, files and command lines
-# before it knows which numbers are meant for a `Decimal`. It therefore keeps each number's text, and stores that text.
-# The task's type hint then decides how the number is read.
+# ── Numbers that keep their digits ──
 
 
 _MAX_CHARS = 10_000

@@ -1,6 +1,8 @@
 """Describe the JSON structure that a type hint expects, so that plain JSON can be compared with it.
 
 These shapes are used to keep numbers and bytes exact, and to find the fields that another version of the code has added.
+
+Fields and their hints are read from dataclasses, structs, attrs classes, TypedDicts, named tuples and pydantic models.
 """
 
 from __future__ import annotations
@@ -31,6 +33,8 @@ from relet.introspection.pydantic import (
 
 _MAX_EXACT_FLOAT = 2**53
 _MAX_GENERIC_FORMS = 20
+
+JsonPath = tuple[str | int, ...]
 
 
 class Shape:
@@ -315,12 +319,10 @@ _SCALARS = (
 )
 
 
-# Read the fields and type hints of a dataclass, struct, attrs class, TypedDict, named tuple or pydantic model.
+# ── The fields of classes ──
 
 
 _WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
-
-JsonPath = tuple[str | int, ...]
 
 
 class JsonField(NamedTuple):

@@ -587,7 +587,7 @@ def _path_and_problem(error: BaseException) -> tuple[str, str]:
     return path.rstrip("`").removeprefix("."), flaw[:1].lower() + flaw[1:]
 
 
-# Decode a published value or a checkpoint as the type that its reader names.
+# ── Published values and checkpoints ──
 
 
 def value_decoder(hint: Any, subject: str, example: str) -> Callable[[str], Any]:

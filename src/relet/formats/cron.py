@@ -1,4 +1,18 @@
-"""Parse five-field cron expressions, and compute their due times in a time zone."""
+"""Parse five-field cron expressions, and compute their due times in a time zone.
+
+Expressions are matched against local times. A local time is a wall-clock reading without a time zone, expressed as
+microseconds since 1970-01-01 00:00.
+
+Time is divided into periods ("stretches") with a constant UTC offset. Between two periods, the clocks change:
+
+- When the clocks go forward, some local times are skipped (a gap). A run that falls into the gap is due once, at the
+  first moment after the gap. If the expression matches every hour, that run is dropped instead.
+- When the clocks go back, some local times occur twice (an overlap). A run at such a time is due only the first time.
+  It is due both times if the expression matches every hour, or if its minute is `*` or `*/n`.
+
+Debian's cron treats an overlap in the same way. It treats a gap in the same way for expressions without `*` in the
+minute and hour (`man 8 cron`, "Notes").
+"""
 
 from __future__ import annotations
 
@@ -20,9 +34,7 @@ from relet.runtime.clock import DAY, HOUR, MINUTE, SECOND
 if TYPE_CHECKING:
     from cronsim import CronSim
 
-# Parse five-field cron expressions and match them against local times. Time zones are handled in `localtime`.
-#
-# A local time is a wall-clock reading without a time zone, expressed as microseconds since 1970-01-01 00:00.
+# ── Expressions and local times ──
 
 
 MACROS = {
@@ -54,7 +66,7 @@ _LAST = (datetime(9900, 1, 1) - _NAIVE_EPOCH) // timedelta(microseconds=1)  # no
 class Cron(msgspec.Struct, frozen=True):
     """A parsed and validated cron expression.
 
-    The fields `hourly` and `repeats` determine its behaviour at daylight saving changes (see `relet.formats.cron`).
+    The fields `hourly` and `repeats` determine its behaviour at daylight saving changes (see the module docstring).
     """
 
     fields: str
@@ -230,17 +242,7 @@ def _checked_cronsim(text: str, fields: str) -> CronSim:
     raise UsageError(f"cron {shown(text)}: no date in 50 years matches this expression. {_EXAMPLE}")
 
 
-# Compute the due times of a cron expression in a time zone, including across daylight saving changes.
-#
-# Time is divided into periods ("stretches") with a constant UTC offset. Between two periods, the clocks change:
-#
-# - When the clocks go forward, some local times are skipped (a gap). A run that falls into the gap is due once, at the
-#   first moment after the gap. If the expression matches every hour, that run is dropped instead.
-# - When the clocks go back, some local times occur twice (an overlap). A run at such a time is due only the first time.
-#   It is due both times if the expression matches every hour, or if its minute is `*` or `*/n`.
-#
-# Debian's cron treats an overlap in the same way. It treats a gap in the same way for expressions without `*` in the
-# minute and hour (`man 8 cron`, "Notes").
+# ── Time zones ──
 
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

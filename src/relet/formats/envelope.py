@@ -1,4 +1,15 @@
-"""The formats of encryption: the stored form (envelope) of an encrypted value, and the settings that hold the keys."""
+"""The formats of encryption: the stored form (envelope) of an encrypted value, and the settings that hold the keys.
+
+Parts of an envelope are readable without the key:
+
+    { "$encrypted": "relet1.KEY.DATA HASH HASH"}
+
+KEY is the fingerprint of the encryption key. DATA is the nonce and the ciphertext in base64url. Each HASH is the hash
+of one searchable argument. The envelope is valid JSON, so database views and readers without the key keep working. Its
+spaces distinguish it from the compact JSON that Relet writes for a task.
+
+Errors about the settings `keys` and `hash_key` never include their secret values. This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -8,13 +19,7 @@ from typing import cast
 
 from relet.errors import PayloadError, UsageError
 
-# The stored format (envelope) of an encrypted value, and the parts that are readable without the key.
-#
-#     { "$encrypted": "relet1.KEY.DATA HASH HASH"}
-#
-# KEY is the fingerprint of the encryption key. DATA is the nonce and the ciphertext in base64url. Each HASH is the hash
-# of one searchable argument. The envelope is valid JSON, so database views and readers without the key keep working.
-# Its spaces distinguish it from the compact JSON that Relet writes for a task. This module does no I/O.
+# ── Envelopes ──
 
 
 PREFIX = '{ "$encrypted": "relet1.'
@@ -72,7 +77,7 @@ def require_decrypted(text: str, what: str) -> str:
     return text
 
 
-# Parse the encryption settings `keys` and `hash_key`. Error messages never include their secret values.
+# ── Key settings ──
 
 
 PLAIN = "plain"

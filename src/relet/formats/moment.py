@@ -1,4 +1,11 @@
-"""Convert between the aware datetimes of the public API and Relet's internal microseconds since the Unix epoch."""
+"""Convert and parse points in time. This module does no I/O.
+
+The public API uses aware datetimes, and Relet internally uses microseconds since the Unix epoch.
+
+A time can be parsed as a person types it, which includes every form in which Relet prints one. Examples are "2h", "in 2
+hours", "5m ago", "18:00", "tomorrow 9am", "Mon 06:00", "2030-12-31 18:00:00 CET" and ISO 8601. A time without a zone is
+in this host's time zone.
+"""
 
 from __future__ import annotations
 
@@ -110,10 +117,7 @@ def http_date(text: str) -> datetime | str:
 _ADVICE = "Use datetime.now(UTC), or when.astimezone() for a time in this host's time zone."
 
 
-# Parse a point in time as a person types it, which includes every form in which Relet prints one.
-#
-# Examples are "2h", "in 2 hours", "5m ago", "18:00", "tomorrow 9am", "Mon 06:00", "2030-12-31 18:00:00 CET" and ISO
-# 8601. A time without a zone is in this host's time zone. This module does no I/O.
+# ── Times that a person types ──
 
 
 _NOW = ("now", "just now")

@@ -315,13 +315,7 @@ redact_command = _REDACTOR.command
 is_secret_name = _REDACTOR.hides
 
 
-# Describe an error with its secrets hidden, for use in logs, traces and error trackers.
-#
-# The original exception cannot be passed to these, because its message and local variables may contain secrets. It may
-# not even exist in this process, because a job can fail in a child process or a remote worker.
-#
-# `RedactedError` therefore works from the error text and traceback that are stored with every failed attempt. For
-# libraries that need an exception object, it builds a substitute from that text.
+# ── Errors ──
 
 
 _CHAIN_SEPARATOR = re.compile(f"\n({re.escape(CAUSE_HEADER)}|{re.escape(CONTEXT_HEADER)})\n")
@@ -345,7 +339,13 @@ class Frame(NamedTuple):
 
 
 class RedactedError:
-    """The description and the traceback of an error, with secrets hidden. Nothing is redacted until it is read."""
+    """The description and the traceback of an error, with secrets hidden. Nothing is redacted until it is read.
+
+    Logs, traces and error trackers cannot be given the original exception, because its message and local variables may
+    contain secrets. It may not even exist in this process, because a job can fail in a child process or a remote
+    worker. This class therefore works from the error text and traceback that are stored with every failed attempt. For
+    libraries that need an exception object, it builds a substitute from that text.
+    """
 
     def __init__(self, description: str, stack: str) -> None:
         """Wrap an error's description (such as "KeyError: 'CHF'") and the text of its traceback.

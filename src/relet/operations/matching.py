@@ -1,4 +1,15 @@
-"""Define job queries, and read the jobs or dead letters that match them."""
+"""Define job queries, and read the jobs or dead letters that match them.
+
+Lists, searches and bulk actions all use this module, so an action changes exactly the jobs that the list shows.
+
+The database applies the filters for which it has columns. The other filters are applied here in Python, after the job's
+secrets have been redacted. A secret therefore never matches a filter. Otherwise a user could guess it letter by letter.
+
+Matches are read newest first. Most filters have no index, because an index would make every job dearer. A search
+therefore reads the jobs in the order of their ids. Each statement covers only a window, which is a range of ids with a
+limited number of jobs. However large the store is, no statement reaches its timeout or holds a snapshot for long, and
+the caller can stop between two pages.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +44,7 @@ from relet.store.port.page import LAST_ID, Window
 from relet.store.port.rows import AttemptRow, DeadFilter, DeadRow, JobFilter, JobRow
 from relet.store.port.store import Insights, Store
 
-# Define job queries and decide which jobs match them.
-#
-# Lists, searches and bulk actions all use this module, so an action changes exactly the jobs that the list shows.
-#
-# The database applies the filters for which it has columns. The other filters are applied here in Python, after the
-# job's secrets have been redacted. A secret therefore never matches a filter. Otherwise a user could guess it letter by
-# letter.
+# ── Queries and matching ──
 
 
 PENDING_STATES = (State.WAITING, State.SCHEDULED, State.READY)
@@ -453,12 +458,7 @@ def error_contains(error: str, part: str) -> bool:
     return part.lower() in error.lower() and part.lower() in redact(error).lower()
 
 
-# Read the jobs or dead letters that match a filter, newest first, in windows.
-#
-# Most filters have no index, because an index would make every job dearer. A search therefore reads the jobs in the
-# order of their ids. Each statement covers only a window, which is a range of ids with a limited number of jobs.
-# However large the store is, no statement reaches its timeout or holds a snapshot for long, and the caller can stop
-# between two pages.
+# ── Scans ──
 
 
 T = TypeVar("T")

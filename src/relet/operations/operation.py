@@ -3,6 +3,8 @@
 The Python API, the command line, the HTTP API and the dashboard share these operations. A query only reads, and an
 action changes something. Every caller goes through `relet.operations.perform`, which checks permissions and writes
 actions to the audit log.
+
+In a partial update of a limit, an omitted field keeps its current value.
 """
 
 from __future__ import annotations
@@ -357,7 +359,7 @@ def _hints(run: Callable[[Invocation, Any], Any]) -> dict[str, Any]:
     return get_type_hints(run)
 
 
-# Support partial updates of a limit, in which an omitted field keeps its current value.
+# ── Partial updates of a limit ──
 
 
 NONE = "none"
@@ -403,11 +405,14 @@ def _parse_field(name: str, text: int | str) -> int | str | None:
     return int(text)
 
 
-# Say which protection an action lifts, so that the dashboard and the commands can ask first.
+# ── Protections that an action lifts ──
 
 
 def protection_lifted(store: Store, action: str, name: str, key: str | None = None) -> str:
-    """Return a warning if an action, such as "queues.resume", would override a budget or a breaker. Otherwise ""."""
+    """Return a warning if an action, such as "queues.resume", would override a budget or a breaker. Otherwise "".
+
+    The dashboard and the commands use the warning to ask first.
+    """
     insights = store.insights
     match action:
         case "breakers.close" if (row := insights.breaker(name)) and row.status.opened_at is not None:

@@ -1,4 +1,8 @@
-"""Run a query or an administrative action: check the caller's permissions, validate the input, and write the audit log."""
+"""Run a query or an administrative action: check the caller's permissions, validate the input, and write the audit log.
+
+A missing or mistyped input field is explained in the words of a form, based on its declared type. The queue and task
+names that the store knows are used to complete a short name or to correct a typo.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +32,8 @@ T = TypeVar("T")
 
 MAX_AUDIT_JSON_CHARS = 4_000
 MAX_REASON_CHARS = 1_000
+
+NOT_VALID = "this value is not valid."
 
 
 class Forbidden(ReletError):
@@ -175,10 +181,7 @@ def _subject_json(value: Any) -> str | None:
     return clip(redact_json(msgspec.json.encode(to_output(value)).decode()), MAX_AUDIT_JSON_CHARS)
 
 
-# Explain a missing or mistyped input field in the words of a form, based on the field's declared type.
-
-
-NOT_VALID = "this value is not valid."
+# ── Advice on invalid input ──
 
 
 def field_advice(input_type: type[Input], values: Mapping[str, Any], location: str) -> tuple[str, str]:
@@ -205,7 +208,7 @@ def _type_advice(declared: inspect.Type, value: object) -> str:
             return NOT_VALID
 
 
-# Find the queue and task names that a store knows, in order to complete a short name or to correct a typo.
+# ── Stored queue and task names ──
 
 
 MAX_UNFINISHED = 200_000

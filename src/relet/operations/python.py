@@ -1,4 +1,7 @@
-"""Run Relet's queries and administrative actions from the Python API, converting Python values to their input."""
+"""Run Relet's queries and administrative actions from the Python API, converting Python values to their input.
+
+`paginate` iterates over all items of a paginated list.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +21,6 @@ from relet.operations.visitor import Role, Visitor
 from relet.store.db.call_timer import CallKind
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
-
-# Iterate over all items of a paginated list.
-
 
 PAGE_SIZE = 500
 """The maximum number of items to request per page."""

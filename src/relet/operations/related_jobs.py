@@ -1,4 +1,7 @@
-"""Find the jobs that another task library has linked by its own ids, such as the members of a Celery chord."""
+"""Find the jobs that another task library has linked by its own ids, such as the members of a Celery chord.
+
+A failed chord is also summed up, for the page of one of its members. This needs no Celery in the process.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def external_ids_of(job: JobRow) -> list[str]:
     return [*options.related_ids, options.external_id] if options.external_id else []
 
 
-# Sum up a failed Celery chord for the page of one of its members. This needs no Celery in the process.
+# ── Failed chords ──
 
 
 MAX_READ = 1_000

@@ -1,4 +1,8 @@
-"""Send alerts to a channel, one message at a time."""
+"""Format alerts and send them to a channel, one message at a time.
+
+The formats are those of Slack's and Microsoft Teams' webhooks, e-mail, and PagerDuty's Events API v2. A mail server's
+IP address must be public or explicitly allowed. The same rule applies to webhook receivers.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +110,7 @@ class AlertSender:
         return SendResult(len(alerts), f"the mail server refused {', '.join(refused)}" if refused else "")
 
 
-# Format alerts for the webhooks of Slack and Microsoft Teams, for e-mail, and for PagerDuty's Events API v2.
+# ── Message formats ──
 
 
 CHAT_CHARS = 2_000
@@ -247,9 +251,7 @@ def _digest(source: Source, text: str) -> str:
     return sha256(f"{source.store_id} {text}".encode()).hexdigest()[:32]
 
 
-# Send one e-mail through a mail server.
-#
-# The server's IP address must be public or explicitly allowed. The same rule applies to webhook receivers.
+# ── E-mail ──
 
 
 def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_s: float) -> list[str]:

@@ -1,4 +1,4 @@
-"""Records for flows and their steps."""
+"""Records for flows and their steps, and the layout of their timeline in the dashboard and the terminal."""
 
 from __future__ import annotations
 
@@ -278,9 +278,6 @@ class FlowCheck(Record, frozen=True):
     """The version of the code that began the flow."""
     is_newer: bool = False
     """Whether that version is higher than your code's, whose workers would therefore never take the flow."""
-
-
-# Lay out bars on a common time axis, for the dashboard and the terminal.
 
 
 def layout_bars(

@@ -1,4 +1,7 @@
-"""The base class of all records, and their conversion to plain JSON with secrets redacted."""
+"""The base class of all records, and their conversion to plain JSON with secrets redacted.
+
+The output form of a record has plain JSON types under their JSON names.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from relet.formats.moment import from_at
 from relet.formats.redact import redact, redact_value
 from relet.formats.textsafe import one_line
 
-# The base class of all records, and helpers that decode stored JSON.
+# ── Records and stored JSON ──
 
 
 OPENAPI_NAMES = {
@@ -144,7 +147,7 @@ def decode_string_list(text: str | None) -> list[str]:
     return [str(item) for item in cast("list[object]", decoded)] if isinstance(decoded, list) else []
 
 
-# Convert records to their output form: plain JSON types under their JSON names, with secrets redacted.
+# ── Output ──
 
 
 MAX_DISPLAY_CHARS = 16_000

@@ -1,4 +1,7 @@
-"""Records for worker processes and the leases that they hold."""
+"""Records for worker processes and the leases that they hold.
+
+`WorkerAdvice` finds out which kind of worker runs a task or a queue, so that advice names the right one.
+"""
 
 from __future__ import annotations
 
@@ -214,7 +217,7 @@ class BurstSummary(Record, frozen=True):
     """
 
 
-# Find out which kind of worker runs a task or a queue, so that advice names the right one.
+# ── Advice on which worker to start ──
 
 
 RECENT_SESSIONS_US = 7 * DAY

@@ -1,6 +1,8 @@
 """The HTTP API. Each operation (a named action such as `jobs.cancel`) becomes a route.
 
 Responses are JSON, and errors are `application/problem+json`.
+
+An oversized payload is refused before it is parsed, because parsing takes many times its size in memory.
 """
 
 from __future__ import annotations
@@ -32,6 +34,9 @@ REASON_HEADER = "x-relet-reason"
 JSON = "application/json"
 
 Handler = Callable[[Request], Awaitable[Response]]
+
+PAYLOAD_FIELDS = ("args", "patch", "value")
+"""The fields of the API's requests that hold a job's arguments or an event's value."""
 
 
 def routes(pool: RequestPool, auth: Auth, operations: Iterable[AnyOperation]) -> list[Route]:
@@ -151,13 +156,6 @@ def problem_response(request: Request, problem: HttpProblem) -> Response:
     """Return the `application/problem+json` response for an error."""
     problem = problem.for_caller(request.scope)
     return Response(problem.body(request.url.path), problem.status, problem.headers, MEDIA_TYPE)
-
-
-# Refuse an oversized payload before it is parsed, which takes many times its size in memory.
-
-
-PAYLOAD_FIELDS = ("args", "patch", "value")
-"""The fields of the API's requests that hold a job's arguments or an event's value."""
 
 
 async def refuse_large_payload(request: Request, max_bytes: int, fields: Collection[str] = ()) -> None:

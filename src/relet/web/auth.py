@@ -292,7 +292,7 @@ def _is_cross_site(request: Request) -> bool:
     return origin.rpartition("://")[2] not in (host, forwarded_host or host)
 
 
-# Rate limiting for failed sign-in attempts.
+# ── Rate limit for failed sign-ins ──
 
 
 WINDOW_US = 60 * SECOND

@@ -326,7 +326,7 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
     return [Route("/metrics", scrape)]
 
 
-# Prometheus metrics for detected problems, schedules, the undoing of flows, and jobs stuck behind an earlier job.
+# ── Problems, schedules, the undoing of flows, and jobs stuck behind an earlier job ──
 
 
 MAX_BLOCKED_LINES = 100

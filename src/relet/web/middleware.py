@@ -1,4 +1,4 @@
-"""Middleware that checks the host and size of every request, and adds security headers to every response."""
+"""Middleware that checks each request's host and size, adds security headers, and compresses the dashboard."""
 
 from __future__ import annotations
 
@@ -157,9 +157,6 @@ def _add_default_headers(headers: MutableHeaders) -> None:
 async def _send_problem(problem: HttpProblem, scope: Scope, receive: Receive, send: Send) -> None:
     response = Response(problem.body(scope["path"]), problem.status, problem.headers, MEDIA_TYPE)
     await response(scope, receive, send)
-
-
-# Compress the dashboard's pages, style sheets and scripts.
 
 
 class CompressMiddleware:

@@ -1,4 +1,8 @@
-"""Find out how a request has reached the site: where the site is mounted, and whether a proxy has forwarded it."""
+"""Find out how a request has reached the site: where the site is mounted, and whether a proxy has forwarded it.
+
+The path helpers work wherever the site is mounted. A request that a proxy or a tunnel has forwarded is distinguished
+from a direct request from this host.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from urllib.parse import quote, unquote
 from starlette.requests import Request
 from starlette.types import Scope
 
-# Helpers for URL paths that work wherever the site is mounted.
+# ── Paths under the mount point ──
 
 
 def cookie_path(request: Request) -> str:
@@ -50,7 +54,7 @@ def decode_path_params(path_params: Mapping[str, str]) -> dict[str, str]:
     return {name: unquote(value) for name, value in path_params.items()}
 
 
-# Distinguish direct requests from this host from requests that a proxy or a tunnel has forwarded.
+# ── Direct and forwarded requests ──
 
 
 _HEADER_PREFIXES = (b"x-forwarded-", b"x-original-", b"x-envoy-", b"tailscale-")

@@ -1,5 +1,7 @@
-"""Adapt the requests that `relet web` gets from a reverse proxy: the client's address, the path prefix, and the signed-
-in user.
+"""Adapt the requests that `relet web` gets from a reverse proxy.
+
+The proxy determines the client's address and the path prefix. For single sign-on, users are identified by the headers
+of a proxy that has authenticated them, such as oauth2-proxy.
 """
 
 from __future__ import annotations
@@ -23,11 +25,12 @@ from relet.operations.visitor import Role, Visitor
 from relet.rules.webhooks.webhook import parse_networks
 from relet.web.problem import forbidden
 
-# Adapt the requests that `relet web` gets from a reverse proxy: the client's address, and the path prefix.
-
-
 PEER_ADDRESS = "relet.peer_address"
 """The ASGI scope key of the address that opened the connection. Unlike `client`, no header can change it."""
+
+
+# ── The client's address and the path prefix ──
+
 
 _ROOT_PATH = re.compile(r"(/[\w~-][\w.~-]*)*", re.ASCII)
 
@@ -80,7 +83,7 @@ class ProxyMiddleware:
         return any(route.matches(request)[0] is Match.FULL for route in self._routes)
 
 
-# Single sign-on: identify users by the headers of a proxy that has authenticated them, such as oauth2-proxy.
+# ── Single sign-on ──
 
 
 EVERYONE = "*"

@@ -157,10 +157,7 @@ def templates() -> Environment:
     return environment
 
 
-# A refused form submission, from which the templates take the user's input and the error.
-#
-# Every template has the variable `refusal`. A form gets its state with `{% set f = refusal.form("queues.pause") %}`,
-# and passes that to the macros `field` and `error` of `parts.html`.
+# ── Refused forms ──
 
 
 class FormState:
@@ -190,6 +187,9 @@ class Refusal:
     """A submission of `values` to `action` that failed with `error`. It serves for one rendering of a page.
 
     `action` is the name of an operation, "filter" for a page's filter form, or "looks" for the display settings.
+
+    Every template has the variable `refusal`. A form gets its state with `{% set f = refusal.form("queues.pause") %}`,
+    and passes that to the macros `field` and `error` of `parts.html`.
     """
 
     def __init__(self, action: str, values: FormData, error: Exception | None) -> None:
@@ -217,14 +217,16 @@ def _field_of(error: UsageError) -> str:
     return error.field or ("args" if isinstance(error, PayloadError) else "")
 
 
-# Sort a dashboard table by the column whose heading the user has clicked. The choice is kept in the page's URL.
-#
-# A template creates a `TableSorter`, draws each sortable heading with `th`, and then passes its rows through `rows`.
-# The URL names a column only by its heading, so a user cannot sort by data that the page does not show.
+# ── Sortable tables ──
 
 
 class TableSorter:
-    """The sortable headings of one table, and the sort order that the page's URL selects."""
+    """The sortable headings of one table, and the sort order that the page's URL selects.
+
+    The user's choice of column is kept in the page's URL. A template creates a `TableSorter`, draws each sortable
+    heading with `th`, and then passes its rows through `rows`. The URL names a column only by its heading, so a user
+    cannot sort by data that the page does not show.
+    """
 
     def __init__(self, context: Context) -> None:
         self._environment = context.environment

@@ -1,7 +1,9 @@
-"""A small thread pool that runs the store queries of HTTP requests.
+"""A small thread pool that runs the store queries of HTTP requests, and a cache of their responses.
 
 Each thread has its own store connection, so a page never waits for a connection that a worker is using. A request that
 takes too long fails with a timeout, but its query keeps running in its thread until the store responds.
+
+The cache is short-lived. With it, a page costs the same for many viewers as for one.
 """
 
 from __future__ import annotations
@@ -170,7 +172,7 @@ def _close_idle(idle: LifoQueue[Store | None]) -> None:
         idle.put(None)
 
 
-# A short-lived cache of responses, so that a page costs the same for many viewers as for one.
+# ── The cache of responses ──
 
 
 MIN_TTL_US = SECOND

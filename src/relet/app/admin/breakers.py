@@ -50,6 +50,12 @@ from relet.store.port import values
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
 
+ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
+"""A stack with one entry for each `with breaker:` block that the current code is inside, innermost last.
+
+The entry is None for an ordinary call. For the trial call of a half-open circuit breaker, it is the trial's token.
+"""
+
 
 class Circuit:
     """One circuit breaker, as `app.breakers["name"]` returns it."""
@@ -192,13 +198,7 @@ class Breakers:
         return (self[status.name] for status in self.list())
 
 
-# Implement `with app.breaker(…)`: decide whether the protected call may proceed, and save whether it succeeded.
-#
-# The calling code may be inside a database transaction, which on SQLite blocks all other writers. Waiting for a write
-# could then hang, so a background thread saves the successes and failures. That thread runs only while it has work.
-#
-# The caller waits for a write in only one case, and only briefly: to get permission for a trial call (a probe) that
-# tests whether the service has recovered.
+# ── Calls inside `with app.breaker(…)` ──
 
 
 REFRESH_US = SECOND
@@ -273,6 +273,12 @@ class BreakerCalls:
 
     While the database is unreachable, the breaker uses its last known state. The successes and failures of this
     process's calls still update that state.
+
+    The calling code may be inside a database transaction, which on SQLite blocks all other writers. Waiting for a write
+    could then hang, so a background thread saves the successes and failures. That thread runs only while it has work.
+
+    The caller waits for a write in only one case, and only briefly: to get permission for a trial call (a probe) that
+    tests whether the service has recovered.
     """
 
     def __init__(self, app: AdminApp, name: str, writer: BackgroundWriter) -> None:
@@ -482,10 +488,3 @@ class BreakerCalls:
 
 def _do_nothing(_: Store) -> None:
     """Do nothing. `BreakerCalls.flush` queues this no-op and waits for it, to know that all earlier writes are done."""
-
-
-ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
-"""A stack with one entry for each `with breaker:` block that the current code is inside, innermost last.
-
-The entry is None for an ordinary call. For the trial call of a half-open circuit breaker, it is the trial's token.
-"""

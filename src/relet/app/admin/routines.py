@@ -414,7 +414,7 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
     return build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)
 
 
-# Save or delete a schedule, at once or in the transaction that the caller has passed as `tx`.
+# ── Saving and deleting schedules, at once or in the caller's transaction ──
 
 
 T = TypeVar("T")

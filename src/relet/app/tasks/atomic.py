@@ -465,7 +465,7 @@ def warn_if_after_commit() -> None:
         )
 
 
-# Check the options `atomic` and `isolation` when a task is declared.
+# ── Checks of `atomic` and `isolation` when a task is declared ──
 
 
 NO_DATABASE_ADVICE = (

@@ -5,13 +5,14 @@ hook runs in the same `contextvars` context as the wrapped code, so a task sees 
 sets.
 
 This module also has the wrapper behind `app.mock`, which replaces a function with its mock.
+
+The caller's context is stored with the jobs of an enqueue. The functions that run enqueue hooks use private attributes
+of `Enqueue`, which are private only to hide them from users' hooks.
 """
 
 from __future__ import annotations
 
 import inspect
-
-# This module uses private attributes of `Enqueue`. They are private only to hide them from users' hooks.
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import wraps
@@ -308,7 +309,7 @@ def mockable(stand_in: Callable[P, R], mocking: Callable[[], bool], real: Callab
     return call
 
 
-# Hooks that wrap each enqueue (`app.around_enqueue`), and store the caller's context with the new jobs.
+# ── Enqueue hooks ──
 
 
 _TRACING = "app.tracing"

@@ -1,4 +1,15 @@
-"""Declare periodic jobs, with options (`@app.routine` and `app.schedules`) or as a class."""
+"""Declare periodic jobs, with options (`@app.routine` and `app.schedules`) or as a class.
+
+A class has its options as attributes:
+
+    class CleanUp(Routine):
+        every = "5m"
+        timeout = "30s"
+
+        def run(self, ctx: Context) -> int: ...
+
+    clean_up = app.routine(CleanUp)          # or put @app.routine above the class, whose name then refers to the task
+"""
 
 from __future__ import annotations
 
@@ -40,8 +51,7 @@ from relet.rules.schedules.recurrence import Catchup, Recurrence
 from relet.rules.schedules.schedule import Mode, Overlap, Schedule, ScheduleKind
 from relet.store.external_tx.application import ApplicationDatabase
 
-# The options of periodic jobs (`@app.routine` and `app.schedules`), and functions that validate them and build a
-# `Schedule`.
+# ── Options, and the schedule that they define ──
 
 
 MAX_FAILURES = 5
@@ -277,15 +287,7 @@ def idle_us(given: Mapping[str, Any]) -> int | None:
     return to_us(given.get("idle", DEFAULT_IDLE), name="idle")
 
 
-# Routines (periodic tasks) that are written as a class, with their options as class attributes.
-#
-# class CleanUp(Routine):
-#     every = "5m"
-#     timeout = "30s"
-#
-#     def run(self, ctx: Context) -> int: ...
-#
-# clean_up = app.routine(CleanUp)          # or put @app.routine above the class, whose name then refers to the task
+# ── Routines written as a class ──
 
 
 P = ParamSpec("P")

@@ -624,7 +624,7 @@ def build_dependencies(parents: Iterable[bytes], call_options: CallSpec) -> tupl
     return tuple(After(parent, need, call_options.on_dep_failure == "hold") for parent in parents)
 
 
-# Copy the arguments of a call, so that later changes to the caller's objects do not reach its job.
+# ── Copying arguments and pickling tasks ──
 
 
 _IMMUTABLE_TYPES = frozenset[type](
@@ -639,6 +639,8 @@ def snapshot(
 
     Objects that cannot be serialized are not copied. A step of a flow may take a client or a connection, and an
     enqueue reports the error itself.
+
+    The copy keeps later changes to the caller's objects from reaching the job.
     """
     if not kwargs and _IMMUTABLE_TYPES.issuperset(map(type, args)):
         return args, kwargs
@@ -665,11 +667,11 @@ def _copy_plain(value: Any) -> Any:
     raise TypeError(kind)
 
 
-# Find the name under which another process can import a task, so that a task can be pickled like a function.
-
-
 def import_name(task: Any) -> str:
-    """Return `module:name` for a task. Raises PicklingError if importing that name would not give this task."""
+    """Return `module:name` for a task. Raises PicklingError if importing that name would not give this task.
+
+    With this name, a task can be pickled like a function.
+    """
     module = getattr(task.fn, "__module__", "")
     # A task is usually importable under its function's name, but not after `other_name = app.task(function)`.
     # So also try the module's variables that refer to the task.

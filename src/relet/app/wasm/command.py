@@ -1,6 +1,8 @@
-"""Run a WebAssembly module like a command-line filter.
+"""Run a WebAssembly module or component like a command-line filter.
 
 It reads JSON from stdin, writes JSON to stdout, logs to stderr, and reports its outcome by its exit status.
+
+A component (WASI 0.2) has the same resource limits as an ordinary module.
 """
 
 from __future__ import annotations
@@ -131,11 +133,7 @@ class ModuleCommand:
             )
 
 
-# Run a WebAssembly component (WASI 0.2) with the same resource limits as an ordinary WebAssembly module.
-#
-# wasmtime implements all WASI interfaces except those for waiting. Its own `poll` function would block the thread, so a
-# job's timeout or cancellation could not interrupt it. Relet therefore implements `pollable`, WASI's object to wait on,
-# and every function that creates or waits for one.
+# ── Components (WASI 0.2) ──
 
 
 MAX_POLLABLES = 10_000
@@ -154,7 +152,12 @@ A WebAssembly component never has to wait for them, because Relet keeps streams 
 
 
 class ComponentSandbox(Sandbox):
-    """One run of a WebAssembly component, which has no access to files, the network or environment variables."""
+    """One run of a WebAssembly component, which has no access to files, the network or environment variables.
+
+    wasmtime implements all WASI interfaces except those for waiting. Its own `poll` function would block the thread, so
+    a job's timeout or cancellation could not interrupt it. Relet therefore implements `pollable`, WASI's object to wait
+    on, and every function that creates or waits for one.
+    """
 
     # One WebAssembly component consists of many modules that share one memory, so allow many module instances.
     max_instances = 1_000

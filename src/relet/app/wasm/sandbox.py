@@ -2,6 +2,9 @@
 
 The module runs in its own thread. Meanwhile the calling thread keeps running Python code, so that it can react to a
 cancellation, a timeout or Ctrl-C. It also handles the module's requests to Relet.
+
+Relet implements some WASI calls itself: standard streams in memory, and a sleep that can be interrupted. Layouts and
+error numbers follow `wasi_snapshot_preview1`. wasmtime implements all other calls.
 """
 
 from __future__ import annotations
@@ -221,9 +224,7 @@ class Sandbox:
         return Trapped(cause)
 
 
-# The WASI calls that Relet implements itself: standard streams in memory, and a sleep that can be interrupted.
-#
-# Layouts and error numbers follow `wasi_snapshot_preview1`. wasmtime implements all other calls.
+# ── WASI calls ──
 
 
 WASI = "wasi_snapshot_preview1"

@@ -171,7 +171,7 @@ def _deferred_stop_signals() -> Generator[Event]:
         restore()
 
 
-# Read the arguments of many jobs from CSV or JSON Lines text, for `relet enqueue --file`.
+# ── Reading CSV and JSON Lines ──
 
 
 DELIMITERS = (",", ";", "\t", "|")

@@ -1,4 +1,8 @@
-"""`relet flows`: list and watch flows, emit their events, skip their sleeps, and check them against new code."""
+"""`relet flows`: list and watch flows, emit their events, skip their sleeps, and check them against new code.
+
+`watch` shows a live timeline of a flow on a terminal, or else prints a line for each change. `check` tests whether
+unfinished flows can resume under the current code, without changing anything.
+"""
 
 from __future__ import annotations
 
@@ -105,10 +109,10 @@ def _parse_value(text: str, out: Output) -> Any:
         ) from None
 
 
-# `relet flows watch`: show a live timeline of a flow on a terminal, or else print a line for each change.
+# ── `relet flows watch` ──
 
 
-INTERVAL_US = SECOND // 4
+WATCH_INTERVAL_US = SECOND // 4
 TIMELINE_WIDTH = 24
 
 
@@ -169,7 +173,7 @@ def _draw_live(watched: _WatchedFlow, out: Output) -> None:
                     out.style.dim(out.safe_line(watched.store_error or "q: quit")),
                 ]
             )
-            if screen.key(INTERVAL_US / SECOND) == "q":
+            if screen.key(WATCH_INTERVAL_US / SECOND) == "q":
                 return
             watched.refresh()
 
@@ -187,7 +191,7 @@ def _print_changes(watched: _WatchedFlow, out: Output) -> None:
         if watched.is_finished:
             out.info(f"{watched.id} has finished: {watched.flow_steps.state}")
             return
-        pause(INTERVAL_US)
+        pause(WATCH_INTERVAL_US)
         watched.refresh()
         if watched.store_error and not previous_error:
             out.info(f"{watched.store_error}; still watching")
@@ -239,7 +243,7 @@ def _summary(step: StepInfo) -> str:
     return "; ".join(filter(None, (step.detail, error, tries, result[:200])))
 
 
-# `relet flows check`: test whether unfinished flows can resume under the current code, without changing anything.
+# ── `relet flows check` ──
 
 
 PROGRESS_EVERY = 1_000

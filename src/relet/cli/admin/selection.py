@@ -1,4 +1,8 @@
-"""Select jobs or dead letters by id or by filter, and apply an action such as cancel or retry to them."""
+"""Select jobs or dead letters by id or by filter, and apply an action such as cancel or retry to them.
+
+All given conditions must match. A change by filter needs the user's confirmation first. The outcome is printed for each
+job.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ from relet.records.formatting import plural
 from relet.records.jobs import Change
 from relet.store.port.store import Store
 
-# Arguments that select jobs or dead letters by id or by filter. All given conditions must match.
+# ── Arguments that select jobs ──
 
 
 def add_task_filter(group: FlagGroup, noun: str = "jobs") -> None:
@@ -115,9 +119,7 @@ def add_dependents_flag(parser: Parser) -> None:
     )
 
 
-# Apply an action, such as cancel or retry, to the jobs that a command selects by id or by filter.
-#
-# A change by filter needs the user's confirmation first. The outcome is printed for each job.
+# ── Applying an action ──
 
 
 _COPY_ID = " as "

@@ -1,4 +1,8 @@
-"""Run the demo's processes under `relet up`, kill or pause them, and show what happens."""
+"""Run the demo's processes under `relet up`, kill or pause them, and show what happens.
+
+The processes are two workers and, if it is installed, the dashboard. The output is a live screen on a terminal, plain
+lines elsewhere, or JSON events.
+"""
 
 from __future__ import annotations
 
@@ -31,9 +35,7 @@ from relet.store.sqlite.open import temporary_connection
 from relet.supervise.control import AskStatus, call_supervisor
 from relet.supervise.state_dir import FOLDER, StateDirectory
 
-# Run the demo's processes under `relet up`, and kill or pause them.
-#
-# The processes are two workers and, if it is installed, the dashboard.
+# ── Processes and faults ──
 
 
 LEASE = "3s"
@@ -344,7 +346,7 @@ def _write_lock_is_free(url: str, file: str) -> bool:
     return True
 
 
-# The demo's output: a live screen on a terminal, plain lines elsewhere, or JSON events.
+# ── Output ──
 
 
 WIDTH = 44

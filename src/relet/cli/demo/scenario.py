@@ -1,4 +1,9 @@
-"""The sequence of the demo: submit jobs, kill one worker, pause another, wait for all jobs, and check the results."""
+"""The sequence of the demo: submit jobs, kill one worker, pause another, wait for all jobs, and check the results.
+
+The check verifies that no work was lost and that the results are correct. The jobs in the database are compared with
+two independent sources. One is the ledger, a file in which the jobs log their side effects. The other is the results of
+the same work done without a queue.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +39,7 @@ from relet.store.port.store import Insights, Store
 from relet.store.port.values import uuid_of
 from relet.store.schema import bring_up_to_date
 
-# Verify that the demo lost no work and computed correct results.
-#
-# The jobs in the database are compared with two independent sources. One is the ledger, a file in which the jobs log
-# their side effects. The other is the results of the same work done without a queue.
+# ── Checking the results ──
 
 
 @dataclass(frozen=True)
@@ -228,6 +230,8 @@ def expected_digest(path: str) -> str:
 def _result_digest(text: str) -> str:
     return digest(Measured(**json.loads(text))) if text else "no result"
 
+
+# ── Running the demo ──
 
 FLAKY_JOBS = 5
 TIME_LIMIT_US = 180 * SECOND

@@ -1,4 +1,7 @@
-"""`relet run`: run one task in this process without a store, or, with `--once`, run all ready jobs and exit."""
+"""`relet run`: run one task in this process without a store, or, with `--once`, run all ready jobs and exit.
+
+With `--job`, the task is called with what a dead or cancelled job has stored.
+"""
 
 from __future__ import annotations
 
@@ -181,7 +184,7 @@ def _run_once(args: Namespace, out: Output) -> int:
     return Exit.JOB_FAILED if failed else Exit.OK
 
 
-# `relet run --job`: prepare a call of a task with what a dead or cancelled job has stored.
+# ── `relet run --job` ──
 
 
 def require_failed_job(store: Store, job_id: str) -> JobRow:

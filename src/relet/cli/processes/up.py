@@ -1,4 +1,11 @@
-"""`relet up`: run workers and the web server under a supervisor. Its subcommands control the running supervisor."""
+"""`relet up`: run workers and the web server under a supervisor. Its subcommands control the running supervisor.
+
+`relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml. `relet up systemd` prints a
+unit that runs `relet up` as a service.
+
+This machine's node of the cluster store (Relet's replicated database) runs as a child process of `relet up`. Unlike the
+supervised programs, the node is not restarted by a reload. It stops only after the workers have stopped.
+"""
 
 from __future__ import annotations
 
@@ -125,7 +132,7 @@ def _add_folder(parser: Parser) -> None:
     )
 
 
-# ── run ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Running the supervisor ──
 def run(args: Namespace, out: Output) -> int | None:
     for name, value in (("RELET_URL", args.url), ("RELET_APP", args.app)):
         if value:
@@ -256,7 +263,7 @@ def _start_daemon(args: Namespace, out: Output) -> None:
     out.info("running in the background; stop it with `relet up stop`")
 
 
-# ── subcommands ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── Subcommands that control the supervisor ──
 def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Namespace, out: Output) -> None:
     names = tuple(args.names)
     if request is Stop and not names:
@@ -316,10 +323,7 @@ def _find_incompatible_jobs(settings: Settings) -> list[tuple[str, str]]:
         ]
 
 
-# The subcommands of `relet up` that print configuration.
-#
-# `relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml. `relet up systemd` prints a
-# unit that runs `relet up` as a service.
+# ── Subcommands that print configuration ──
 
 
 _PROCFILE = re.compile(r"procfile(\..+)?|.+\.procfile", re.IGNORECASE)
@@ -432,9 +436,7 @@ def _print_install_advice(user: str, name: str, out: Output) -> None:
         out.info("To keep it running after you log out: loginctl enable-linger")
 
 
-# Run this machine's node of the cluster store (Relet's replicated database) as a child process of `relet up`.
-#
-# Unlike the supervised programs, the node is not restarted by a reload. It stops only after the workers have stopped.
+# ── The node of the cluster store ──
 
 
 @contextmanager

@@ -1,4 +1,8 @@
-"""Show the processes that `relet up` supervises, and their output."""
+"""Show the processes that `relet up` supervises, and their output.
+
+The output appears in the supervisor's terminal and through `relet up logs`. Each line is prefixed with the coloured
+name of the process that printed it. The code calls such a process a slot.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
 from relet.supervise.logfiles import SUFFIX, LogFolder, Logs, SlotLine, flush
 from relet.supervise.state_dir import FOLDER, StateDirectory
 
-# `relet up status` and `relet up describe`: show the processes that the supervisor manages.
+# ── `relet up status` and `relet up describe` ──
 
 
 MUST_RUN_VARIABLE = "RELET_UP_MUST_RUN"
@@ -149,9 +153,7 @@ def _detail_fields(slot: SlotInfo) -> Iterable[tuple[str, object]]:
     )
 
 
-# Show the output of the processes that `relet up` supervises, in its terminal and through `relet up logs`.
-#
-# Each line is prefixed with the coloured name of the process that printed it. The code calls such a process a slot.
+# ── Output and `relet up logs` ──
 
 
 COLOURS = ("36", "33", "35", "32", "34", "96", "93", "95", "92", "94")

@@ -1,6 +1,9 @@
 """The checks of `relet doctor` for the database itself: its schema, clock, durability and nodes.
 
 On PostgreSQL, privileges, LISTEN/NOTIFY and connection poolers are checked too.
+
+No public role of PostgreSQL should reach the store's tables, the outbox or the receipts. Supabase gives every client of
+its Data API the role `anon` or `authenticated`, and may grant them each new table.
 """
 
 from __future__ import annotations
@@ -247,13 +250,11 @@ def check_nodes(context: DoctorInput) -> Findings:
         yield warning("clocks", message, "leases are safe, due times are not: run a time service on every node")
 
 
-# Check that no public role of PostgreSQL can reach the store's tables, the outbox or the receipts.
-#
-# Supabase gives every client of its Data API the role `anon` or `authenticated`, and may grant them each new table.
+# ── Exposure to public roles ──
 
 
-CHECK = "public roles"
-TIMEOUT_US = 5 * SECOND
+EXPOSURE_CHECK = "public roles"
+EXPOSURE_TIMEOUT_US = 5 * SECOND
 
 
 class Access(NamedTuple):
@@ -291,7 +292,7 @@ def check_outbox_exposure(context: DoctorInput) -> Findings:
         try:
             own = [access for access in _read_access(database) if access.root in (outbox.TABLE, receipts.TABLE)]
         except Exception as error:  # noqa: BLE001  each ORM and driver has its own errors
-            yield note(CHECK, f"not checked in the application's database: {describe(error)}")
+            yield note(EXPOSURE_CHECK, f"not checked in the application's database: {describe(error)}")
             continue
         if own:
             advice = f"run this in the application's database as their owner: {_revoke(own)}"
@@ -299,7 +300,7 @@ def check_outbox_exposure(context: DoctorInput) -> Findings:
 
 
 def _read_access(database: ApplicationDatabase) -> list[Access]:
-    with closing(BackgroundConnector(database, TIMEOUT_US)) as connector, connector.connect() as sql:
+    with closing(BackgroundConnector(database, EXPOSURE_TIMEOUT_US)) as connector, connector.connect() as sql:
         if sql.vendor != "postgresql":
             return []
         return [Access(*row) for row in sql.rows(load("postgres")["engine_public_access"], schema="")]
@@ -307,9 +308,11 @@ def _read_access(database: ApplicationDatabase) -> list[Access]:
 
 def _report(accesses: Sequence[Access], tables: str, advice: str) -> Findings:
     if writes := [access for access in accesses if access.can_write]:
-        yield bad(CHECK, f"{_roles(writes)} can write to {tables}, and so decide which jobs run", advice)
+        yield bad(EXPOSURE_CHECK, f"{_roles(writes)} can write to {tables}, and so decide which jobs run", advice)
     else:
-        yield note(CHECK, f"{_roles(accesses)} can read {tables}, and so the arguments or results of jobs", advice)
+        yield note(
+            EXPOSURE_CHECK, f"{_roles(accesses)} can read {tables}, and so the arguments or results of jobs", advice
+        )
 
 
 def _revoke(accesses: Sequence[Access]) -> str:

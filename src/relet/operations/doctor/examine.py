@@ -1,4 +1,8 @@
-"""Run all checks of `relet doctor`, in the order in which they are reported."""
+"""Run all checks of `relet doctor`, in the order in which they are reported.
+
+The detected problems become findings, and each check that found none gets an "ok" result. One more check looks for
+workers that disagree about how long history is kept.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.schema import SchemaState
 
-# Convert the detected problems to results of `relet doctor`, and add an "ok" result for each check that found none.
+# ── Problems as findings ──
 
 
 _LEVELS = {"critical": "bad", "warning": "warning", "info": "note"}
@@ -130,7 +134,7 @@ def check_queue_limit_names(context: DoctorInput) -> Findings:
             yield warning("limits", message, f"if {similar} was meant: relet queues limit {similar} …")
 
 
-# The check of `relet doctor` for workers that disagree about how long history is kept.
+# ── Retention ──
 
 
 def check_retention(context: DoctorInput) -> Findings:
@@ -157,6 +161,8 @@ def _describe(row: WorkerRetention, now: int) -> str:
     exited = "" if row.ended_at is None else f"; exited {format_us(max(0, now - row.ended_at))} ago"
     return f"worker {row.worker} ({queues}{exited})"
 
+
+# ── Running the checks ──
 
 CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_engine,

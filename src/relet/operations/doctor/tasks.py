@@ -1,4 +1,8 @@
-"""Check the app's tasks and flows: that they have timeouts, and that they can still run the pending jobs."""
+"""Check the app's tasks and flows for `relet doctor`.
+
+Tasks should have timeouts, and must still be able to run the pending jobs. The checks of flows read their saved steps,
+which is too slow for `relet status`.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Insights
 
-# Check the app's tasks: that they have timeouts, and that they can still run the pending jobs.
+# ── Tasks ──
 
 
 MAX_LISTED = 5
@@ -147,7 +151,7 @@ def check_pools(databases: Sequence[ApplicationDatabase], slots: int) -> Finding
             )
 
 
-# Check the saved steps of flows for `relet doctor`. These checks are too slow to run for `relet status`.
+# ── Flows ──
 
 
 MAX_FLOWS_CHECKED = 500

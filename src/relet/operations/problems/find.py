@@ -1,4 +1,7 @@
-"""Run every check for problems, and combine the results into one sorted list."""
+"""Run every check for problems, and combine the results into one sorted list.
+
+`CurrentAlerts` chooses the problems that are worth an alert, and combines those with one cause.
+"""
 
 from __future__ import annotations
 
@@ -175,7 +178,7 @@ def _entry_for(problem: Problem, overflow: Sequence[Problem]) -> Problem:
     return replace(summary, advisory=_is_advisory(overflow))
 
 
-# Choose the problems that are worth an alert, and combine those with one cause.
+# ── Alerts ──
 
 
 MAX_TEXT_CHARS = 1_000

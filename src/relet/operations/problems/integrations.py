@@ -1,4 +1,7 @@
-"""Detect failing links to other systems: undelivered webhooks and alerts, and API tokens that are about to expire."""
+"""Detect failing links to other systems: undelivered webhooks and alerts, and API tokens that are about to expire.
+
+A token is reported only while a program still uses it.
+"""
 
 from __future__ import annotations
 
@@ -11,9 +14,6 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.rules.webhooks.webhook import QUEUE, TASK
 from relet.runtime.clock import DAY, MINUTE
-
-# Detect webhooks and alerts that are not being delivered.
-
 
 UNCHECKED_CHANNEL_US = 5 * MINUTE
 
@@ -59,9 +59,6 @@ def failing_alerts(snapshot: Snapshot) -> Problems:
             yield Problem(
                 Kind.ALERTS_FAILING, name, "warning", what, advice, channel.next_at, "/health", (Kind.NO_WORKER,)
             )
-
-
-# Detect API tokens that are about to expire while a program still uses them.
 
 
 NOTICE_US = 14 * DAY

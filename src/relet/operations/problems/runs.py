@@ -1,4 +1,8 @@
-"""Detect running jobs that seem to hang, and the jobs that wait behind them for a limit or an order key."""
+"""Detect jobs that seem to hang or are blocked.
+
+Jobs may wait behind a hanging run for a limit or an order key. Others cannot write, because an earlier run has left its
+transaction open or their database is unreachable.
+"""
 
 from __future__ import annotations
 
@@ -132,7 +136,7 @@ def _waiting(snapshot: Snapshot, blocked: BlockedKey, task: str, held_at: int) -
     )
 
 
-# Detect jobs that cannot write, because an earlier run has left its transaction open or their database is away.
+# ── Jobs that cannot write ──
 
 
 MIN_BLOCKED_US = 10 * SECOND

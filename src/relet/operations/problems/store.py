@@ -1,4 +1,11 @@
-"""Detect problems of the store itself, and enqueues that are stuck on their way into it."""
+"""Detect problems of the store itself, and enqueues that are stuck on their way into it.
+
+An application can enqueue with plain SQL by inserting a row into the inbox table, and a worker then turns that row into
+a job. Rows that no worker has picked up are reported.
+
+Jobs and events can also be stuck in the outbox of the application's database. Workers report the rows that they cannot
+relay. Rows that no worker has seen are found only if this process has loaded the app, which alone knows that database.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +24,7 @@ from relet.store.move.leftovers import abandoned_stores, move_started_at
 from relet.store.node_status import has_several_nodes, query_nodes
 from relet.store.port.inbox import MAX_WAIT_US, InboxGroup, Obstacle, OutboxStall
 
-# Detect problems of the store itself, such as failed nodes.
+# ── The store and its nodes ──
 
 
 NODE_QUERY_INTERVAL_US = 10 * SECOND
@@ -84,10 +91,7 @@ def _query_once_per_interval(url: str, _interval: int) -> ClusterHealth:
     return ClusterHealth.of(query_nodes(url))
 
 
-# Detect stalled enqueues from plain SQL.
-#
-# An application can enqueue by inserting a row into the inbox table, and a worker then turns that row into a job. This
-# module reports rows that no worker has picked up.
+# ── The inbox ──
 
 
 INBOX_MAX_WAIT_US = MINUTE
@@ -126,10 +130,7 @@ def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
     return "no live worker knows this task", "start a worker that declares it, or delete these rows"
 
 
-# Detect jobs and events that are stuck in the outbox of the application's database.
-#
-# Workers report the rows that they cannot relay. Rows that no worker has seen are found only if this process has loaded
-# the app, which alone knows that database.
+# ── The outbox ──
 
 
 _EXPLANATIONS = {

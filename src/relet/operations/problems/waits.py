@@ -1,4 +1,7 @@
-"""Detect jobs that wait too long: beyond their queue's `max_wait`, or for an hour while others start."""
+"""Detect jobs that wait too long: beyond their queue's `max_wait`, or for an hour while others start.
+
+A `max_wait` covers the wait for a worker and the wait for a shared limit. The hour applies to queues without one.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ from relet.rules.monitoring.run_stats import DurationHistogram
 from relet.runtime.clock import DAY, HOUR, MINUTE, MS
 from relet.store.port.problems import LateTask, Throughput
 
-# Detect jobs that have waited longer than their queue's `max_wait`, either for a worker or for a shared limit.
+LATE_US = HOUR
+
+
+# ── Queues with a `max_wait` ──
 
 
 def past_max_wait(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequence[str]) -> Problems:
@@ -136,10 +142,9 @@ def _backlog(queue: QueueInfo, what: str, advice: str, late_at: int, causes: Seq
     return Problem(Kind.BACKLOG, name, "critical", what, advice, late_at, page, tuple(causes), queue=name)
 
 
-# Detect the late jobs of a queue without a `max_wait`: those that have waited an hour while others start.
+# ── Queues without a `max_wait` ──
 
 
-LATE_US = HOUR
 FILL_US = 30 * MINUTE
 """The first part of a backlog's life, in which growth is ignored, because a backfill takes time to enqueue.
 

@@ -3,6 +3,8 @@
 Each amount is stored with its job exactly as it was reported. Totals are fixed-point integers in units of 10^-12, which
 is precise enough for the price of a single token. In Python a total is one integer. The database splits it over two
 columns. This module does no I/O.
+
+Prices of AI models are per million tokens, and are looked up by model name.
 """
 
 from __future__ import annotations
@@ -194,7 +196,7 @@ def _rounded(amount: Decimal, places: int) -> Decimal:
     return amount.quantize(Decimal(1).scaleb(-places), ROUND_HALF_UP, _EXACT)
 
 
-# Prices of AI models per million tokens, looked up by model name. This module does no I/O.
+# ── Prices of models ──
 
 
 MILLION = 1_000_000

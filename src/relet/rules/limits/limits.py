@@ -1,4 +1,20 @@
-"""Concurrency limits, rate limits and tenant weights, and which jobs they let start."""
+"""Concurrency limits, rate limits and tenant weights, and which jobs they let start.
+
+A rate such as "50/min" is a sliding window. At most 50 jobs start in any 60 seconds, not just in each calendar minute.
+
+Job starts are counted in time buckets (`step` in the code), each one sixtieth of the window long. To decide whether a
+job may start, the current bucket and the sixty before it are added up. A start therefore stops counting after one
+window plus at most one bucket.
+
+Times are microseconds since the Unix epoch, on the store's clock. This module does no I/O.
+
+A named limit is counted separately for each key, for example for each customer id. The store's code calls it a "gate".
+The store locks the limits and passes their current usage to this module.
+
+A job may start if all of its limits have room for it. Otherwise it waits for the first limit that is full. Waiting jobs
+are let through strictly in the order of their positions: by priority, and then oldest first. So that no priority
+starves, a job of a lower priority is regularly moved to the front.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +33,11 @@ from relet.formats.textsafe import shown
 from relet.job.job import NORMAL
 from relet.runtime.clock import DAY, FAR_FUTURE, MS, SECOND
 
-# Concurrency limits, rate limits and tenant weights.
-#
-# A rate such as "50/min" is a sliding window. At most 50 jobs start in any 60 seconds, not just in each calendar
-# minute.
-#
-# Job starts are counted in time buckets (`step` in the code), each one sixtieth of the window long. To decide whether a
-# job may start, the current bucket and the sixty before it are added up. A start therefore stops counting after one
-# window plus at most one bucket.
-#
-# Times are microseconds since the Unix epoch, on the store's clock. This module does no I/O.
+MAX_LIMIT = 1_000_000_000
+"""The largest allowed value of a limit. It also represents "unlimited"."""
+
+
+# ── Rates, rules and weights ──
 
 
 STEPS = 60
@@ -34,8 +45,6 @@ STEPS = 60
 
 SHORTEST_US = SECOND // 100
 LONGEST_US = 366 * DAY
-MAX_LIMIT = 1_000_000_000
-"""The largest allowed value of a limit. It also represents "unlimited"."""
 
 MAX_RATES = 8
 
@@ -369,14 +378,7 @@ def tenant_of(text: str) -> str:
     return NO_TENANT if text == NO_TENANT else unique_key(text)
 
 
-# Decide which jobs may start under named concurrency and rate limits.
-#
-# Such a limit is counted separately for each key, for example for each customer id. The store's code calls it a "gate".
-# The store locks the limits and passes their current usage to this module.
-#
-# A job may start if all of its limits have room for it. Otherwise it waits for the first limit that is full. Waiting
-# jobs are let through strictly in the order of their positions: by priority, and then oldest first. So that no priority
-# starves, a job of a lower priority is regularly moved to the front. This module does no I/O.
+# ── Which jobs may start under named limits ──
 
 
 GateKey = tuple[str, str]

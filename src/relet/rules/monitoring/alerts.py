@@ -1,5 +1,6 @@
 """Decide which alerts and "resolved" messages to send to a channel, given the current problems.
 
+The destination of a channel, such as a URL or a mail server, is validated here too. Those errors never quote a secret.
 This module does no I/O.
 """
 
@@ -34,6 +35,16 @@ MAX_UNSENT = 200
 GROWTH_FACTOR = 10
 """An open alert is sent again when its count has grown by this factor."""
 FLOOD_KEY = "too_many_alerts"
+
+Severity = Literal["critical", "warning", "info"]
+"""How urgent a problem is.
+
+"critical" means that work has stopped, "warning" that some work is failing or held up, and "info" that an operator
+should know about something that is not urgent.
+"""
+
+RANKS: dict[Severity, int] = {"critical": 0, "warning": 1, "info": 2}
+"""The sort key that puts the most serious problem first."""
 
 
 class Alert(msgspec.Struct, frozen=True):
@@ -155,9 +166,7 @@ class AlertState(msgspec.Struct):
                 self.unsent.append(replace(self.announced.pop(key), reduced_to=severities.get(key)))
 
 
-# Validate the destination of alerts, such as a URL or a mail server.
-#
-# Errors never quote a secret. This module does no I/O.
+# ── Destinations ──
 
 
 ChannelKind = Literal["slack", "teams", "email", "pagerduty"]
@@ -267,17 +276,3 @@ def _checked_mail_server(url: str) -> str:
             "URL that begins with smtp:// or smtps://."
         )
     return url
-
-
-# The severities of problems.
-
-
-Severity = Literal["critical", "warning", "info"]
-"""How urgent a problem is.
-
-"critical" means that work has stopped, "warning" that some work is failing or held up, and "info" that an operator
-should know about something that is not urgent.
-"""
-
-RANKS: dict[Severity, int] = {"critical": 0, "warning": 1, "info": 2}
-"""The sort key that puts the most serious problem first."""

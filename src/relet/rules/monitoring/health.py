@@ -7,6 +7,8 @@ recent runs is healthy.
 Only unexpected failures are counted. A run that raised `Reject` or `RetryLater` indicates bad data or a busy external
 service, and counts neither as success nor as failure. The failure rate is ignored for small samples, because one
 failure in three runs is not a trend. This module does no I/O.
+
+A separate rule decides whether a task keeps losing a large share of its jobs, as opposed to a burst or a few.
 """
 
 from __future__ import annotations
@@ -137,7 +139,7 @@ def _check_failures(rules: Rules, before: HealthState, tally: HealthTally) -> tu
     return False, ""
 
 
-# Decide whether a task keeps losing a large share of its jobs, as opposed to a burst or a few. This module does no I/O.
+# ── Lasting losses of a task ──
 
 
 CRITICAL_JOBS = 5

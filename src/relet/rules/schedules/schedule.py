@@ -1,4 +1,9 @@
-"""The definition of a schedule: the job that it creates, its timing and its constraints. This module does no I/O."""
+"""The definition of a schedule: the job that it creates, its timing and its constraints. This module does no I/O.
+
+A schedule that was disabled after too many failures in a row is retried later. Such a retry is called a trial. The task
+is enabled again as soon as one of its runs succeeds. There are trials only for tasks that use the default failure
+limit.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +99,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     recovers: bool = False
     """Whether the schedule is retried automatically after it was disabled for too many failures in a row.
 
-    See `max_failures` and `relet.rules.schedules.schedule`.
+    See `max_failures` and `next_trial_at`.
     """
     enabled: bool = True
     """Whether the schedule is enabled when it is created. Operators can enable or disable it afterwards."""
@@ -194,10 +199,7 @@ def with_keyed_limits(schedules: Mapping[str, Schedule], *, counted: bool) -> di
     return limited
 
 
-# Decide when to retry a scheduled task that was disabled after too many failures in a row.
-#
-# Such a retry is called a trial. The task is enabled again as soon as one of its runs succeeds. There are trials only
-# for tasks that use the default failure limit. This module does no I/O.
+# ── Trials of a disabled schedule ──
 
 
 FIRST_DELAY_US = MINUTE

@@ -3,6 +3,9 @@
 Messages are signed according to Standard Webhooks 1.0.0 (standardwebhooks.com). The `webhook-signature` header has one
 HMAC-SHA256 of "id.timestamp.body" per active secret. The id identifies the message, and is the same in every delivery
 attempt.
+
+A receiver's IP address must be public, or in an explicitly allowed network. If an IPv6 address embeds an IPv4 address,
+the embedded address is checked too.
 """
 
 from __future__ import annotations
@@ -224,7 +227,7 @@ def url_problem(url: str) -> str | None:
     return f"port {port} belongs to another protocol" if port in _BLOCKED_PORTS else None
 
 
-# ── secrets and signatures ────────────────────────────────────────────────────────────────────────────────────────────
+# ── Secrets and signatures ──
 def secret_of(raw: bytes) -> str:
     """Format random bytes as a `whsec_` secret."""
     return PREFIX + b64encode(raw).decode()
@@ -295,7 +298,7 @@ def message_id(delivery_id: bytes) -> str:
     return f"msg_{delivery_id.hex()}"
 
 
-# ── the message ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── The message ──
 _LARGE_FIELDS = ("result", "args", "error")
 """The job fields that are dropped from a webhook message, in this order, if its body is too long."""
 
@@ -333,9 +336,7 @@ def _envelope(event: WebhookEvent, data: Mapping[str, Any], form: Format, source
     }
 
 
-# Decide whether webhooks may be sent to an IP address. It must be public, or in an explicitly allowed network.
-#
-# If an IPv6 address embeds an IPv4 address, the embedded address is checked too. This module does no I/O.
+# ── Allowed addresses ──
 
 
 Address = IPv4Address | IPv6Address

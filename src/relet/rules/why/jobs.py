@@ -161,7 +161,7 @@ def _explain_state(job: JobSituation) -> list[str]:
     return [*(blockers or [_explain_next_to_run(job)]), *_explain_wait_for_newer_code(job), *_remarks(job)]
 
 
-# ── finished jobs ──
+# ── Finished jobs ──
 _DEAD_REASON_TEXT: dict[str, str] = {
     DeadReason.ATTEMPTS: "it had no retries left",
     DeadReason.PERMANENT: "it failed with an error that is not retried",
@@ -194,7 +194,7 @@ def _after_failures(job: JobSituation) -> str:
     return f", after {job.attempt} failed {'attempt' if job.attempt == 1 else 'attempts'}" if job.attempt else ""
 
 
-# ── running jobs ──
+# ── Running jobs ──
 def _explain_running(job: JobSituation) -> Iterator[str]:
     if job.lease is None:
         yield f"It is running. See it: relet jobs show {job.id}"
@@ -231,7 +231,7 @@ def _explain_expired_lease(job: JobSituation, lease: ClaimLease) -> str:
     return f"Worker {one_line(lease.worker)} holds it, but has exited or lost its lease: {last_seen}. {advice}"
 
 
-# ── jobs that are not running yet ──
+# ── Jobs that are not running yet ──
 _RETRIED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED, Ended.CRASH})
 
 
@@ -438,7 +438,7 @@ def _remarks(job: JobSituation) -> Iterator[str]:
         )
 
 
-# ── phrases ──
+# ── Phrases ──
 def _start_command(job: JobSituation) -> str:
     return worker_to_start(job.worker_kind, job.queue, job.task)
 
@@ -459,9 +459,7 @@ def _list(items: Sequence[str]) -> str:
     return listed([one_line(word) for word in items], MAX_LISTED_NAMES) or "nothing"
 
 
-# Build the `relet why` messages that say which jobs a job is waiting for, and which schedule created it.
-#
-# This module does no I/O.
+# ── Jobs that a job waits for, and the schedule that created it ──
 
 
 _CAP = 10_000

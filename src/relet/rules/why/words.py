@@ -1,4 +1,4 @@
-"""Formatting helpers shared by the explanations of `relet why`. This module does no I/O."""
+"""Wording shared by the explanations of `relet why` and by other advice. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -38,9 +38,6 @@ def listed(words: Sequence[str], most: int = MAX_LISTED) -> str:
     return ", ".join(words[:most]) + (f" and {rest:,} more" if rest > 0 else "")
 
 
-# Name the worker to start. All advice does so here, because `relet worker` is not the right command for every task.
-
-
 class WorkerKind(Enum):
     """The kind of worker that runs a task."""
 
@@ -52,7 +49,10 @@ class WorkerKind(Enum):
 
 
 def worker_to_start(kind: WorkerKind, queue: str = "", task: str = "") -> str:
-    """Return the command that starts a worker, or else its description. Either may follow "start one:"."""
+    """Return the command that starts a worker, or else its description. Either may follow "start one:".
+
+    All advice names the worker through this function, because `relet worker` is not right for every task.
+    """
     if kind is WorkerKind.RELET:
         return f"relet worker -q {quote(queue)}" if queue else "relet worker"
     if kind is WorkerKind.REMOTE:

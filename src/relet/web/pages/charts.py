@@ -1,4 +1,8 @@
-"""Compute the geometry of sparklines and bar charts. This module does no I/O."""
+"""Compute the geometry of sparklines and bar charts. This module does no I/O.
+
+Sparklines are SVG paths. The horizontal positions of a bar chart are percentages, so it can have any width while its
+text keeps its size.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from relet.formats.moment import time_text
 from relet.records.formatting import to_epoch_us
 from relet.runtime.clock import SECOND, id_at
 
-# Compute sparklines as SVG paths, and the scales of chart axes. This module does no I/O.
+# ── Sparklines and axes ──
 
 
 class Spark(NamedTuple):
@@ -85,9 +89,7 @@ def _path(values: Sequence[float], box: Box, top: float) -> str:
     return "M" + " L".join(f"{x:.1f} {y:.1f}" for x, y in _points(values, box, top))
 
 
-# Compute the geometry of bar charts over time. This module does no I/O.
-#
-# Horizontal positions are percentages, so a chart can have any width while its text keeps its size.
+# ── Bar charts over time ──
 
 
 SKEW_US = 5 * SECOND

@@ -1,5 +1,8 @@
-"""The page that lists flows, and the panel on a job's page that shows a flow's steps and the events it is
-waiting for.
+"""The page that lists flows, and the panel of a job's page that shows a flow's steps and awaited events.
+
+The panel has a form with which a user sends an awaited event. The form is generated from the JSON Schema of the event's
+value, and the submitted form is parsed back into a value. Each input is named `value:WIDGET:FIELD`, where WIDGET is the
+kind of input and FIELD is the value's field. If FIELD is empty, the input holds the whole value.
 """
 
 from __future__ import annotations
@@ -232,14 +235,10 @@ PAGES = (
 )
 
 
-# The form with which a user sends the event that a flow is waiting for.
-#
-# The form is generated from the JSON Schema of the event's value, and the submitted form is parsed back into a value.
-# Each input is named `value:WIDGET:FIELD`, where WIDGET is the kind of input and FIELD is the value's field. If FIELD
-# is empty, the input holds the whole value.
+# ── The event form ──
 
 
-PREFIX = "value:"
+INPUT_PREFIX = "value:"
 DECISION_FIELDS = ("", "approved", "approve", "accepted", "accept", "ok")
 """If a flow waits for an event with one of these boolean fields, its form shows Approve and Decline buttons.
 
@@ -301,7 +300,9 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
             widget = "lines" if required else "json"
         case _:
             widget = "json"
-    return Field(f"{PREFIX}{widget}:{name}", name.replace("_", " ").capitalize() or "Value", widget, required, choices)
+    return Field(
+        f"{INPUT_PREFIX}{widget}:{name}", name.replace("_", " ").capitalize() or "Value", widget, required, choices
+    )
 
 
 def decision_of(value: Any) -> str:
@@ -318,7 +319,11 @@ def parse_event_value(form: Mapping[str, Any]) -> dict[str, Any]:
 
     Empty inputs are omitted from the value. Raises PayloadError for invalid JSON.
     """
-    inputs = {name.removeprefix(PREFIX).partition(":"): str(form[name]) for name in form if name.startswith(PREFIX)}
+    inputs = {
+        name.removeprefix(INPUT_PREFIX).partition(":"): str(form[name])
+        for name in form
+        if name.startswith(INPUT_PREFIX)
+    }
     values = {
         field: _parsed(widget, field, text) for (widget, _, field), text in inputs.items() if text or widget == "lines"
     }
@@ -336,6 +341,6 @@ def _parsed(widget: str, field: str, text: str) -> Any:
     try:
         return parse_json(text, subject)
     except PayloadError as error:
-        error.field = f"{PREFIX}{widget}:{field}"
+        error.field = f"{INPUT_PREFIX}{widget}:{field}"
         error.field_message = str(error).removeprefix(f"{subject}: ")
         raise

@@ -1,4 +1,8 @@
-"""The page of one job: its state and the reason for it, its history, arguments, result and log."""
+"""The page of one job: its state and the reason for it, its history, arguments, result and log.
+
+A search or a URL that contains a job's full or shortened id redirects to this page. Arguments, results, values and
+stack traces that are too long for it are served separately, without secrets.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ from relet.web.pages.page import ROOT, Page, PageData, PageRequest
 from relet.web.pages.timeline import related_job_rows, timeline
 from relet.web.paths import decode_path_params
 
-# The page of one job: its state and the reason for it, its history, arguments, result and log.
+# ── The page ──
 
 
 INLINE_STACKS = 3
@@ -281,7 +285,7 @@ PAGES = (
 )
 
 
-# Redirect to a job's page when a search or a URL contains the job's full or shortened id.
+# ── Finding a job by its id ──
 
 
 TIME_LIMIT_US = 3 * SECOND
@@ -326,7 +330,7 @@ def _named_id(page: Page, request: Request) -> ShortId | None:
     return terms[0].job_id if len(terms) == 1 and not terms[0].excluded else None
 
 
-# Serve the full text of arguments, results, values and stack traces that are too long for a page, without secrets.
+# ── Full texts ──
 
 
 TextLoader = Callable[[PageRequest], str]

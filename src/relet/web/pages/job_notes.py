@@ -1,4 +1,9 @@
-"""The words that pages show for a job's state, its lease and its log."""
+"""The words that pages show for a job's state, its lease and its log.
+
+A badge always has the name of the state, as the search and the API know it. A note says why the job is in that state.
+
+The status of a lease is shown in words, because a bar would look like the job's progress.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +24,7 @@ from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.runtime.clock import SECOND
 from relet.web.pages.page import PageData, PageRequest
 
-# The words that pages show beside a job's state.
-#
-# A badge always has the name of the state, as the search and the API know it. A note says why the job is in that state.
+# ── States ──
 
 
 class JobNote(Record, frozen=True):
@@ -68,7 +71,7 @@ def _what_flow_waits_for(open_steps: Sequence[StepRow]) -> str:
     return "sleeps"
 
 
-# The status of running jobs' leases. Pages show it in words, because a bar would look like the job's progress.
+# ── Leases ──
 
 
 MISSED_BELOW = 0.5
@@ -110,7 +113,7 @@ def leased_jobs(request: PageRequest, leases: Sequence[LeaseInfo]) -> PageData:
     return {"running": {str(job.id): job for job in jobs}, "notes": job_notes(request, jobs)}
 
 
-# Prepare a job's log for display.
+# ── Logs ──
 
 
 STREAMED_FIELD = "text"

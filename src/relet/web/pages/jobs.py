@@ -1,4 +1,4 @@
-"""The page that lists jobs, filtered by state and by the search bar."""
+"""The page that lists jobs, filtered by state and by the search bar, and that bar's autocompletion."""
 
 from __future__ import annotations
 
@@ -207,7 +207,7 @@ PAGES = (
 )
 
 
-# Provide field names and values for the search bar's autocompletion in `static/search.js`.
+# ── Autocompletion in `static/search.js` ──
 
 
 _FIXED_VALUES: dict[str, tuple[str, ...]] = {

@@ -1,4 +1,7 @@
-"""The overview page: health, key metrics, queues, running jobs and recent activity."""
+"""The overview page: health, key metrics, queues, running jobs and recent activity.
+
+The feed of recent activity merges events of the newest jobs, dead letters and workers.
+"""
 
 from __future__ import annotations
 
@@ -200,13 +203,13 @@ PAGES = (
 )
 
 
-# The overview's feed of recent activity, which merges events of the newest jobs, dead letters and workers.
+# ── Recent activity ──
 
 
 JOBS_PER_STATE = 20
 SCAN_WINDOW = 10_000
 """The dashboard's activity feed searches only this many of the newest jobs."""
-STATES = (State.SUCCEEDED, State.DEAD, State.CANCELLED, State.RUNNING, State.SCHEDULED)
+FEED_STATES = (State.SUCCEEDED, State.DEAD, State.CANCELLED, State.RUNNING, State.SCHEDULED)
 MAX_EVENTS = 7
 ENDED_WITHIN_US = 3_600_000_000
 
@@ -229,7 +232,7 @@ def recent_activity(request: PageRequest) -> list[Event]:
     """
     insights = request.call.store.insights
     least = insights.window(None, SCAN_WINDOW)
-    filters = [JobFilter(state=state, least=least, limit=JOBS_PER_STATE) for state in STATES]
+    filters = [JobFilter(state=state, least=least, limit=JOBS_PER_STATE) for state in FEED_STATES]
     jobs = [JobInfo.of(row) for job_filter in filters for row in insights.jobs(job_filter) if row.task != webhook.TASK]
     workers = [WorkerInfo.of(row) for row in insights.sessions(ENDED_WITHIN_US) if not row.sends_only]
     events = [*_job_events(jobs), *_worker_events(workers)]

@@ -141,7 +141,7 @@ def _panel_error(error: HttpProblem | ReletError) -> str:
     return clip(error.detail if isinstance(error, HttpProblem) else str(error), MAX_ERROR_CHARS)
 
 
-# The time ranges that users can choose for charts and lists.
+# ── Time ranges for charts and lists ──
 
 
 P = TypeVar("P", bound=Record)

@@ -1,4 +1,8 @@
-"""What the dashboard shows around an action: button labels, flash messages and the Undo button."""
+"""What the dashboard shows around an action: button labels, flash messages and the Undo button.
+
+The Undo button is a form that submits the opposite action, such as resuming a queue that was just paused. It is offered
+only if that action would restore the previous state.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from relet.records.record import to_output
 from relet.rules.costs.budget import is_by_budget
 from relet.web.pages.page import PageRequest
 
-# The texts that the dashboard shows before and after an action: button labels and flash messages.
+# ── Labels and messages ──
 
 
 _PAST_TENSES = {
@@ -131,10 +135,7 @@ def _count_message(verb: str, answer: Mapping[str, Any]) -> str:
     return f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled." if "purged" in answer else ""
 
 
-# Build the Undo button for a dashboard action.
-#
-# The button is a form that submits the opposite action, such as resuming a queue that was just paused. It is offered
-# only if that action would restore the previous state.
+# ── Undo ──
 
 
 Fields = Mapping[str, Any]

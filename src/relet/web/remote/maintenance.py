@@ -1,7 +1,9 @@
-"""Maintenance tasks that the server runs on behalf of its remote workers.
+"""Run maintenance tasks on behalf of remote workers, and wake their long polls when jobs arrive.
 
 Python workers normally make retries ready, create the jobs of schedules and requeue the jobs of dead workers. If there
 are only remote workers, the server has to do that.
+
+One thread and one store connection listen for new jobs for all long polls.
 """
 
 from __future__ import annotations
@@ -120,9 +122,7 @@ class ReclaimWhenReachable:
         return None
 
 
-# Wake the long polls of remote workers when jobs arrive.
-#
-# One thread and one store connection listen for all of them.
+# ── Waking long polls ──
 
 
 POLL_US = 250 * MS

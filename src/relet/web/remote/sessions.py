@@ -2,6 +2,10 @@
 
 A worker's registration in the store is called its session. A remote worker's session is stored in the same way as a
 Python worker's.
+
+The server also saves the app's limits and scheduled tasks to the store, which remote workers cannot do themselves.
+Python workers save them too, and their settings may differ from this server's. In that case the values from the Python
+workers are kept.
 """
 
 from __future__ import annotations
@@ -186,10 +190,7 @@ def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
             )
 
 
-# Save the app's limits and scheduled tasks to the store, which remote workers cannot do themselves.
-#
-# Python workers save them too, and their settings may differ from this server's. In that case the values from the
-# Python workers are kept.
+# ── Saving the app's declarations ──
 
 
 RESTART_US = HOUR

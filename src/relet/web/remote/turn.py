@@ -377,14 +377,15 @@ def _settle_for_lost_claim(report: RunReport) -> Settle:
     return Settle(*report.key, Ended.RELEASE if report.release or report.aborted else Ended.FAILURE, State.READY)
 
 
-# Apply circuit breakers to a remote worker's request.
-#
-# No state is kept between requests. The store records which breakers are open, and which running jobs are probes (trial
-# jobs of a half-open breaker).
+# ── Circuit breakers ──
 
 
 class TurnBreakers:
-    """Applies circuit breakers during one HTTP request of a remote worker, using a snapshot of their states."""
+    """Applies circuit breakers during one HTTP request of a remote worker, using a snapshot of their states.
+
+    No state is kept between requests. The store records which breakers are open, and which running jobs are probes
+    (trial jobs of a half-open breaker).
+    """
 
     def __init__(self, declared: Collection[str], tripped: Iterable[BreakerRow]) -> None:
         self._declared = declared
