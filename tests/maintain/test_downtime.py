@@ -6,7 +6,7 @@ import pytest
 
 from relet.clock import MINUTE, MS, SECOND, ManualClock
 from relet.errors import Contended, StoreUnavailable
-from relet.maintain.metrics import REFUSED, DowntimeTracker
+from relet.maintain.downtime import REFUSED, DowntimeTracker
 from relet.runtime.events import silent
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.metrics import Downtime

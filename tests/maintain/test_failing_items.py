@@ -10,8 +10,9 @@ import relet.maintain
 from relet.clock import MINUTE
 from relet.maintain.admin import MarkRelease
 from relet.maintain.alerts import SendAlerts
-from relet.maintain.metrics import PublishCounts, RecordNodeHealth
+from relet.maintain.metrics import PublishCounts
 from relet.maintain.missing_keys import ReportMissingKeys
+from relet.maintain.node_health import RecordNodeHealth
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.standby import AcquireSeat
 from tests.maintain.rig import Rig

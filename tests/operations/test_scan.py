@@ -14,7 +14,7 @@ from relet.clock import ManualClock
 from relet.errors import UsageError
 from relet.job.job import NewJob
 from relet.job.state import State
-from relet.operations import bulk, dead, jobs, matching
+from relet.operations import bulk, dead, jobs, matching, stored_names
 from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import convert_input, perform
@@ -121,7 +121,7 @@ def spans(app: App, monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def test_deleting_a_rare_task_by_its_short_name_reads_each_job_once_and_in_windows(
     app: App, spans: list[int], monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr("relet.operations.perform.SCAN_WINDOW", WINDOW)
+    monkeypatch.setattr(stored_names, "SCAN_WINDOW", WINDOW)
     app.task(name="shop.nightly")(lambda: None).enqueue()
     charges(app, "acme", 40)
     work_off(app)

@@ -8,7 +8,7 @@ import pytest
 from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.formats.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
-from relet.maintain.metrics import node_health_tasks
+from relet.maintain.node_health import node_health_tasks
 from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.problems.find import MAX_PER_KIND, find_problems
 from relet.operations.problems.kinds import Kind

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from relet.clock import MINUTE, MS, SECOND
 from relet.operations.demand import Load
-from relet.supervise.perform import ESTIMATE_INTERVAL_US, RequestEstimate, Scaler, ScaleTo
+from relet.supervise.autoscale import ESTIMATE_INTERVAL_US, RequestEstimate, Scaler, ScaleTo
 from relet.supervise.program import Program, ProgramKind, Scaling
-from relet.work.supervised.client import Phase, Report
+from relet.work.supervised.protocol import Phase, Report
 
 
 class ScalerDriver:

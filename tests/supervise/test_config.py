@@ -18,7 +18,7 @@ from relet.supervise.config import KEYS, longest_stop_us, programs
 from relet.supervise.pm2_import import Imported, toml
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.slot import ProcessState
-from relet.work.supervised.client import Phase, Report
+from relet.work.supervised.protocol import Phase, Report
 
 RELET = (sys.executable, "-m", "relet")
 

@@ -15,13 +15,14 @@ from msgspec.structs import replace
 
 from relet.runtime.clock import MINUTE, SECOND, ManualClock, SystemClock, jitter
 from relet.runtime.events import silent
+from relet.supervise import memory
 from relet.supervise.control import Answer, AskStatus, Reload, Scale, Stop
 from relet.supervise.fleet import OUT_OF_MEMORY, Fleet
 from relet.supervise.perform import RequestHandler, slot_info
 from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.record import ProcessRecord
 from relet.supervise.slot import Slot
-from relet.work.supervised.client import Phase, Report
+from relet.work.supervised.protocol import Phase, Report
 from tests.support.up import alive, python
 from tests.support.waiting import until
 
@@ -238,7 +239,7 @@ def test_out_of_memory_kill_is_distinguished_from_other_kills(
 ) -> None:
     counter = tmp_path / "memory.events"
     counter.write_text("oom 9\noom_kill 3\n")
-    monkeypatch.setattr("relet.supervise.fleet.OOM_COUNTER_FILES", (str(counter),))
+    monkeypatch.setattr(memory, "OOM_COUNTER_FILES", (str(counter),))
     with DefaultSelector() as selector:
         fleet = Fleet(selector, ProcessRecord(tmp_path), NullOutput(), silent, SystemClock(), jitter())
         fleet.add(

@@ -11,7 +11,7 @@ from relet.supervise.control import Answer, AskStatus, Delete, Reload, Request, 
 from relet.supervise.perform import RequestHandler
 from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.slot import Slot
-from relet.work.supervised.client import Phase, Report
+from relet.work.supervised.protocol import Phase, Report
 from tests.supervise.test_fleet import FleetHarness
 from tests.support.waiting import until
 

@@ -27,7 +27,7 @@ from relet.supervise.slot import (
     SlotState,
     StopCommand,
 )
-from relet.work.supervised.client import Drain, Phase, Report, StopWorker
+from relet.work.supervised.protocol import Drain, Phase, Report, StopWorker
 
 WORKER = Program(
     "mail", ProgramKind.WORKER, ("relet", "worker"), kill_timeout_us=10 * SECOND, listen_timeout_us=5 * SECOND

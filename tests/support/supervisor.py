@@ -9,7 +9,7 @@ from socket import SHUT_RDWR, socketpair
 from threading import Thread
 from typing import Self
 
-from relet.work.supervised.client import VARIABLE, Order, Phase, Report, reports
+from relet.work.supervised.protocol import VARIABLE, Order, Phase, Report, reports
 from relet.work.system.framing import FrameDecoder, frame, read
 from tests.support import warm
 from tests.support.waiting import until

@@ -12,7 +12,7 @@ from relet.cli import main
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
 from relet.operations.visitor import Role
-from relet.web.paths import is_local
+from relet.web.forwarding import is_local
 from relet.web.remote.operations import TURNS
 from relet.web.serve import LOOPBACK
 

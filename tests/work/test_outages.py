@@ -11,7 +11,7 @@ import pytest
 from relet.clock import SECOND
 from relet.errors import StoreError
 from relet.job.state import State
-from relet.maintain.metrics import REFUSED
+from relet.maintain.downtime import REFUSED
 from relet.store.open import open_store
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import PostgresServer

@@ -28,8 +28,9 @@ from relet.context.tracing import Tracing
 from relet.errors import Verdict  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.formats.redact import RedactedError
 from relet.job.error_matching import verdict_in
-from relet.job.job import DELAYED, NewJob, Options, decode_trace  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
+from relet.job.job import NewJob, Options  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.job.steps import StepRow
+from relet.job.trace import DELAYED, decode_trace
 from relet.runtime.clock import ticks
 from relet.runtime.version import __version__
 

@@ -34,9 +34,9 @@ from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.redact import redact_value
 from relet.job.error_matching import causes, leaf_errors, verdict_in
-from relet.job.job import decode_trace
 from relet.job.steps import StepRow
 from relet.job.stored_texts import SENTRY_NOTE
+from relet.job.trace import decode_trace
 from relet.records import DeadJob
 from relet.records.record import decode_object, redact_data, to_output
 from relet.rules.monitoring.cause import cause_key

@@ -4,7 +4,7 @@ Priorities and the stored form of a job's trace context are also defined here.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from enum import IntFlag, StrEnum
 from typing import Any, Literal, NamedTuple
 
@@ -568,21 +568,3 @@ def _number(priority: object) -> int | None:
         return None
     text = priority.strip().lower()
     return _NUMBERS[text] if text in _NUMBERS else int(text) if _INTEGER.fullmatch(text) else None
-
-
-# ── Trace context ─────────────────────────────────────────────────────────────────────────────────────────────────────
-DELAYED = "relet-later"
-"""The field in a job's trace context that is set if the job was enqueued to run later instead of at once."""
-
-
-def encode_trace(fields: Mapping[str, str]) -> str:
-    """Return the stored form of a trace context: a JSON object of the fields that tracing libraries propagate."""
-    return msgspec.json.encode(fields).decode()
-
-
-def decode_trace(text: str | None) -> dict[str, str]:
-    """Return the fields of a stored trace context, or none if it is missing or unreadable."""
-    try:
-        return msgspec.json.decode(text or "{}", type=dict[str, str])
-    except msgspec.MsgspecError:
-        return {}

@@ -1,31 +1,22 @@
-"""A worker's periodic monitoring work: save its statistics, record the queue lengths, and run the health checks.
-
-The worker also records when the PostgreSQL servers were last healthy, and the periods in which it could not work.
-"""
+"""A worker's periodic monitoring work: save its statistics, record the queue lengths, and run the health checks."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterable
 from functools import partial
-from threading import Lock
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 
-from relet.errors import OutcomeUnknown, StoreError
+from relet.errors import OutcomeUnknown
+from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.pending_check import DEPTH_US, PendingCheck
-from relet.records.cluster import ClusterHealth, is_degraded
 from relet.rules.monitoring.health import HealthTally, Rules
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
-from relet.runtime.threads import Thread
-from relet.store.connections.connectivity import Connectivity
-from relet.store.node_status import has_several_nodes, query_nodes
-from relet.store.open import is_postgres
 from relet.store.port.isolation import Selection
-from relet.store.port.metrics import Downtime, HealthChange, PendingStats
+from relet.store.port.metrics import HealthChange, PendingStats
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 from relet.store.port.values import SessionStats
@@ -201,141 +192,3 @@ class PublishCounts(msgspec.Struct):
             store.report_session_stats(session, beat)
             self._published = counts
         return None
-
-
-# ── The health of the PostgreSQL servers ──────────────────────────────────────────────────────────────────────────────
-class RecordNodeHealth:
-    """Record when the PostgreSQL servers were last healthy, so that Relet can report how long one has been down.
-
-    PostgreSQL does not keep that time. One process checks the servers on behalf of all others. It does so in a separate
-    thread, because connecting to a server that is down may block until a timeout.
-
-    This is done only if the database URL lists several servers, such as a primary and its replicas.
-    """
-
-    name = "record node health"
-    every_us = 30 * SECOND
-
-    def __init__(self, open_store: Callable[[], Store], url: str) -> None:
-        self._open_store = open_store
-        self._url = url
-        self._thread: Thread | None = None
-
-    def run(self, store: Store) -> int | None:
-        is_checking = self._thread is not None and self._thread.is_alive()
-        if not is_checking and store.claim_node_check(self.every_us // 2):
-            self._thread = Thread(target=self.check, name="relet-node-health", daemon=True)
-            self._thread.start()
-        return None
-
-    def check(self) -> None:
-        """Check the health of the PostgreSQL servers, and save the result if the database accepts writes."""
-        health = ClusterHealth.of(query_nodes(self._url))
-        if health.is_healthy:
-            # Ignore a database error, because other maintenance tasks report outages and the next check tries again.
-            with suppress(StoreError), closing(self._open_store()) as store:
-                store.record_node_health(is_degraded=is_degraded(health))
-
-
-def node_health_tasks(open_store: Callable[[], Store], url: str) -> list[RecordNodeHealth]:
-    """Return a list with one `RecordNodeHealth` task if `url` lists several PostgreSQL hosts, or else an empty list.
-
-    A cluster that Relet manages needs no such task, because its nodes record when they were last healthy.
-    """
-    return [RecordNodeHealth(open_store, url)] if is_postgres(url) and has_several_nodes(url) else []
-
-
-# ── Downtime of this process ──────────────────────────────────────────────────────────────────────────────────────────
-MIN_DOWNTIME_US = 5 * SECOND
-"""Interruptions that are shorter than this are ignored."""
-
-REFUSED = "the store could not be written to"
-SUSPENDED = "{worker} did not run: its process or its host was suspended"
-
-
-class _Span(NamedTuple):
-    since: int
-    until: int
-
-    @property
-    def us(self) -> int:
-        return self.until - self.since
-
-    def overlap_us(self, other: _Span) -> int:
-        return min(self.until, other.until) - max(self.since, other.since)
-
-
-class DowntimeTracker:
-    """Detects when this process was alive, but was suspended or could not write to the store.
-
-    To other workers, it looks as if no worker had been running. Only this process knows the real cause, so it records
-    the cause in the store afterwards. It uses a clock that keeps counting while the host sleeps.
-    """
-
-    def __init__(
-        self, worker: str, connectivity: Connectivity, clock: Clock, slept: Callable[[], int], cpu_us: Callable[[], int]
-    ) -> None:
-        self._worker = worker
-        self._connectivity = connectivity
-        self._clock = clock
-        self._slept = slept
-        self._cpu_us = cpu_us
-        self._lock = Lock()
-        self._at = self._now()
-        self._cpu_used_us = cpu_us()
-        self._suspensions: list[_Span] = []
-        self._refused: list[_Span] = []
-
-    def _now(self) -> int:
-        return self._clock.steady() + self._slept()
-
-    def beat(self) -> None:
-        """Record that the process is running. Call this about once a second, from a thread that never blocks.
-
-        A long gap between two calls is recorded as a suspension of the process. The exception is a gap in which the
-        process kept using the CPU, which only means that a job was holding the GIL.
-        """
-        with self._lock:
-            now = self._now()
-            used = self._cpu_us()
-            span = _Span(self._at, now)
-            if span.us > MIN_DOWNTIME_US and 2 * (used - self._cpu_used_us) < span.us:
-                self._suspensions.append(span)
-            self._at = now
-            self._cpu_used_us = used
-
-    def unrecorded(self, delays: Sequence[tuple[int, int]]) -> list[Downtime]:
-        """Return the periods of downtime that this process has noticed, but has not yet saved in the database.
-
-        Downtime means that the process was suspended, or could not write to the database. A period that is still going
-        on is included, and later calls return it again with a later end.
-
-        `delays` lists further (start, end) periods to count, in which the database connection reported delayed writes.
-        """
-        self.beat()
-        for since, until in delays:
-            self._connectivity.record_outage(since, until)
-        slept = self._slept()
-        now = self._now()
-        refused = [_Span(since + slept, until + slept) for since, until in self._connectivity.take_outages()]
-        with self._lock:
-            for span in refused:
-                if span.us > MIN_DOWNTIME_US and not self._is_due_to_suspension(span):
-                    self._refused = [*(known for known in self._refused if known.overlap_us(span) <= 0), span]
-            spans = [(span, REFUSED) for span in self._refused]
-            spans += [(span, SUSPENDED.format(worker=self._worker)) for span in self._suspensions]
-        return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]
-
-    def _is_due_to_suspension(self, refused: _Span) -> bool:
-        """Return whether the database only seemed to be down because this process was frozen.
-
-        `refused` is the period in which the database seemed to be down. Returns True if one freeze covered more than
-        half of that period.
-        """
-        return any(2 * refused.overlap_us(suspension) > refused.us for suspension in self._suspensions)
-
-    def mark_recorded(self) -> None:
-        """Forget all tracked downtime, because it has been written to the store."""
-        with self._lock:
-            self._refused = []
-            self._suspensions = []

@@ -11,7 +11,7 @@ from relet.operations.visitor import Role
 from relet.records.access import EncryptionKey, KeyReport
 from relet.records.record import decode_string_list
 from relet.runtime.clock import MS, SECOND, pause
-from relet.store.port.access import Scanned
+from relet.store.port.encryption import Scanned
 
 MAX_PASSES = 5
 """The maximum number of times that a rotation of encryption keys scans all stored values.

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from relet.errors import UsageError
 from relet.operations.not_found import Missing
-from relet.operations.operation import NONE, Input, Invocation, Name, Note, PageSize, act, parse_partial_rule, query
+from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
+from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.records.formatting import parse_future_time
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.records.record import Record, RedactedText

@@ -3,8 +3,6 @@
 The Python API, the command line, the HTTP API and the dashboard share these operations. A query only reads, and an
 action changes something. Every caller goes through `relet.operations.perform`, which checks permissions and writes
 actions to the audit log.
-
-In a partial update of a limit, an omitted field keeps its current value.
 """
 
 from __future__ import annotations
@@ -12,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
@@ -20,12 +17,9 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import NotFound
-from relet.formats.field_errors import field_error
 from relet.operations.not_found import look_up
 from relet.operations.visitor import Role, Visitor
-from relet.rules.limits.limits import QueueRule, rule_of
 from relet.store.port.page import MAX_PAGE_SIZE
-from relet.store.port.store import Store
 
 if TYPE_CHECKING:
     from relet.job.job import NewJob
@@ -357,74 +351,3 @@ def act(
 def _hints(run: Callable[[Invocation, Any], Any]) -> dict[str, Any]:
     """Return the type hints of a function, evaluating them only once."""
     return get_type_hints(run)
-
-
-# ── Partial updates of a limit ──
-
-
-NONE = "none"
-"""The text that an API request or a command passes to unset one field of a limit, such as its rate."""
-
-
-class Kept(Enum):
-    """The type of `KEPT`, the default value of arguments that should leave a setting unchanged when they are omitted."""
-
-    KEPT = "as it is"
-
-
-KEPT = Kept.KEPT
-_FIELDS = {"concurrency": "concurrency", "rate": "rates", "per_worker": "per_worker"}
-
-
-def to_request_value(value: float | str | Kept | None) -> float | str | None:
-    """Convert a Python argument, such as `rate` in `queue.limit(rate=…)`, to its value in an API request.
-
-    - To leave a setting unchanged, Python code passes `KEPT`, and the request has None.
-    - To remove a setting, Python code passes None, and the request has the string "none".
-    """
-    return None if isinstance(value, Kept) else NONE if value is None else value
-
-
-def parse_partial_rule(**fields: int | str | None) -> tuple[QueueRule, list[str]]:
-    """Parse a change to a concurrency or rate limit in which some fields may be omitted. Raises UsageError.
-
-    Returns a rule with the given fields, and the names of the omitted fields. The omitted fields keep their stored
-    values.
-    """
-    parsed = {name: _parse_field(name, text) for name, text in fields.items() if text is not None}
-    return rule_of(**parsed), [_FIELDS[name] for name, text in fields.items() if text is None]  # type: ignore[arg-type]  # the keys are parameter names
-
-
-def _parse_field(name: str, text: int | str) -> int | str | None:
-    if text == NONE:
-        return None
-    if name == "rate" or not isinstance(text, str):
-        return text
-    if not text.isdecimal() or len(text) > 10:
-        raise field_error(name, f'{text!r} must be a number or "none". Nothing was changed.', prefix=f"{name}: ")
-    return int(text)
-
-
-# ── Protections that an action lifts ──
-
-
-def protection_lifted(store: Store, action: str, name: str, key: str | None = None) -> str:
-    """Return a warning if an action, such as "queues.resume", would override a budget or a breaker. Otherwise "".
-
-    The dashboard and the commands use the warning to ask first.
-    """
-    insights = store.insights
-    match action:
-        case "breakers.close" if (row := insights.breaker(name)) and row.status.opened_at is not None:
-            return f"This lets all jobs and calls through breaker {name} at once, even if the service is still failing."
-        case "budgets.lift":
-            budget = name
-        case "queues.resume":
-            budget = insights.budget_lifted_by_resume(name)
-        case "limits.resume" if key is not None:
-            budget = insights.budget_lifted_by_resume(name, key)
-        case _:
-            return ""
-    return (
-        f"This switches budget {budget} off until its period ends, so jobs can spend without a limit." if budget else ""
-    )

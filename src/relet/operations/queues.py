@@ -10,7 +10,8 @@ from relet.formats.names import queue_name
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.matching import up_to, windows
-from relet.operations.operation import NONE, Input, Invocation, Name, Note, act, parse_partial_rule, query
+from relet.operations.operation import Input, Invocation, Name, Note, act, query
+from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.operations.webhook_queue import is_shared_with_deliveries, without_deliveries
 from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo

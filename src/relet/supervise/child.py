@@ -19,7 +19,7 @@ from relet.supervise import socket_activation
 from relet.supervise.process_group import members_of, stop_targets
 from relet.supervise.program import Program, ProgramKind
 from relet.work.executors.guard import has_ended, signal_to
-from relet.work.supervised.client import VARIABLE, Order
+from relet.work.supervised.protocol import VARIABLE, Order
 from relet.work.system import announcement
 from relet.work.system.framing import FrameDecoder, frame
 from relet.work.system.server_socket import VARIABLE as LISTENING

@@ -20,7 +20,7 @@ import msgspec
 from relet.formats.duration import format_us
 from relet.runtime.clock import MINUTE, MS, SECOND, Rng
 from relet.supervise.program import Program, ProgramKind, Restarts
-from relet.work.supervised.client import Drain, Order, Phase, Report, StopWorker
+from relet.work.supervised.protocol import Drain, Order, Phase, Report, StopWorker
 
 REPLACEMENT_RETRY_US = MINUTE
 """How long the supervisor waits before it automatically replaces a process again, after a replacement has failed.

@@ -57,8 +57,8 @@ from relet.work.registry import (
 )
 from relet.work.runs.chunks import ChunkCall, ChunkItem
 from relet.work.runs.field_check import FieldCheck
+from relet.work.runs.flow_acks import acknowledge
 from relet.work.runs.run import NullExecutor, Run, RunStop
-from relet.work.runs.runner import acknowledge
 from relet.work.runs.stats import WorkerRunStats
 
 

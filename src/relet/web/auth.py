@@ -23,7 +23,8 @@ from relet.operations.visitor import Role, Visitor
 from relet.runtime.clock import SECOND, Clock, secret
 from relet.runtime.events import Emitter, silent
 from relet.store.port.store import Store
-from relet.web.paths import cookie_path, is_local
+from relet.web.forwarding import is_local
+from relet.web.paths import cookie_path
 from relet.web.problem import (
     AUTHENTICATED,
     PROXY_NOTICE,

@@ -12,8 +12,9 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from relet.runtime.events import Emitter, silent
+from relet.web.forwarding import is_local
 from relet.web.pages.page import ROOT
-from relet.web.paths import encoded_path, is_local, with_mount_point
+from relet.web.paths import encoded_path, with_mount_point
 from relet.web.problem import MEDIA_TYPE, HttpProblem, too_large
 
 ERROR_HANDLED = "relet.error_handled"

@@ -19,7 +19,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 from relet.app import App
 from relet.errors import Refused, StoreError
 from relet.maintain.alerts import SendAlerts
-from relet.maintain.metrics import node_health_tasks
+from relet.maintain.node_health import node_health_tasks
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.store_alerts import StoreWatch
 from relet.operations import tokens
@@ -28,18 +28,11 @@ from relet.runtime.clock import SECOND, jitter
 from relet.runtime.events import Emitter
 from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity
-from relet.web.paths import is_loopback
+from relet.web.forwarding import is_loopback
 from relet.web.proxy import ProxyMiddleware, ProxySignOn, parse_root_path
 from relet.web.site import make_site
-from relet.work.supervised.client import (
-    Died,
-    Drain,
-    Order,
-    Phase,
-    Report,
-    SupervisorClient,
-    inherited_supervisor_socket,
-)
+from relet.work.supervised.client import SupervisorClient, inherited_supervisor_socket
+from relet.work.supervised.protocol import Died, Drain, Order, Phase, Report
 from relet.work.system.server_socket import inherited_listener, listen
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")

@@ -38,7 +38,6 @@ from relet.work.claiming.actions import (
     FillChunk,
     HandOver,
     ListClaims,
-    Part,
     Probe,
     ReportGathering,
     ReportOutcomes,
@@ -48,11 +47,13 @@ from relet.work.claiming.actions import (
     Turn,
 )
 from relet.work.claiming.ahead import ClaimsAhead
+from relet.work.claiming.bisection import Part
 from relet.work.claiming.consumer import Consumer
 from relet.work.claiming.update_buffer import NO_UPDATES, LineKey
 from relet.work.connection import WorkerConnection
 from relet.work.runs.events import report_unsuccessful_runs
-from relet.work.runs.runner import Runner, SettledElsewhere, acknowledge, may_wake_flows
+from relet.work.runs.flow_acks import acknowledge, may_wake_flows
+from relet.work.runs.runner import Runner, SettledElsewhere
 from relet.work.runs.stats import CLAIMED, DELAYED
 from relet.work.system.wakeup import Wake
 

@@ -9,12 +9,14 @@ import msgspec
 from relet.app.inbox import InboxJobs
 from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, TrackCauses, WakeHeldJobs
 from relet.maintain.alerts import SendAlerts
+from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.due_times import CorrectRetries, CorrectSchedules
 from relet.maintain.flows import DeliverToFlows, SweepFlows
 from relet.maintain.inbox import ProcessInbox
 from relet.maintain.late_jobs import EndLateJobs, EndStuckJobs
-from relet.maintain.metrics import DowntimeTracker, PublishCounts, WriteMetrics, node_health_tasks
+from relet.maintain.metrics import PublishCounts, WriteMetrics
 from relet.maintain.missing_keys import ReportMissingKeys
+from relet.maintain.node_health import node_health_tasks
 from relet.maintain.notifications import CreateWebhookDeliveries, PruneDeliveries, ReportBudgets
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.schedules import FireSchedules, RecordPasses, RenameWaitingRuns, TrimContinuousRuns

@@ -8,7 +8,7 @@ from celery.bootsteps import ConsumerStep, StartStopStep
 from kombu import Exchange, Queue, binding
 
 from relet.contrib.celery import Celery
-from relet.contrib.celery.routing import find_broker_features
+from relet.contrib.celery.broker_features import find_broker_features
 from relet.operations.doctor.examine import has_fixable_warning
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.waiting import WAIT_SECONDS

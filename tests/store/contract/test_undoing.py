@@ -8,7 +8,7 @@ import pytest
 
 from relet.job.job import After, Options
 from relet.job.steps import CHECKPOINT_NAME, StepKind, StepRow
-from relet.store.db.statements import COLUMNS
+from relet.store.db.backup_rows import COLUMNS
 from relet.store.port.admin import BulkItem, DeadLetterFacts
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import Store

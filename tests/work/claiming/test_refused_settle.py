@@ -42,7 +42,7 @@ def url(request, tmp_path):
 
 
 def test_worker_keeps_running_other_jobs_when_one_result_cannot_be_saved(url, monkeypatch):
-    monkeypatch.setattr("relet.work.claiming.actions.RETRY_DELAY_US", 200_000)
+    monkeypatch.setattr("relet.work.claiming.bisection.RETRY_DELAY_US", 200_000)
     app = App(url)
     reported = []
     children = []

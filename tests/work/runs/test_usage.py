@@ -11,7 +11,7 @@ from relet.job.job import Claim, Counters
 from relet.logs.events import EventLogger
 from relet.rules.costs.costs import Sums
 from relet.store.port.values import JobUsage
-from relet.work.runs.events import UsageTotals
+from relet.work.runs.usage import UsageTotals
 from tests.store.helpers import IDS
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relet.clock import SECOND
-from relet.work.supervised.client import Phase
+from relet.work.supervised.protocol import Phase
 from relet.work.system.lease_process import LeaseProcessConfig
 from tests.support.waiting import until
 from tests.work import tasks

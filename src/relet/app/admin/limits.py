@@ -10,7 +10,7 @@ from datetime import datetime
 from relet.app.admin.base import Handle, Handles
 from relet.formats.duration import Duration
 from relet.operations import limits
-from relet.operations.operation import KEPT, Kept, to_request_value
+from relet.operations.partial_update import KEPT, Kept, to_request_value
 from relet.operations.python import run_and_count, run_operation
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.store.port.page import page_size

@@ -8,7 +8,7 @@ from relet.app.admin.base import Handle, Handles
 from relet.formats.duration import Duration
 from relet.formats.names import queue_name
 from relet.operations import queues
-from relet.operations.operation import KEPT, Kept, to_request_value
+from relet.operations.partial_update import KEPT, Kept, to_request_value
 from relet.operations.python import run_and_count, run_operation
 from relet.records.queues import QueueInfo, ShareInfo
 

@@ -26,8 +26,9 @@ from relet.context import Context, current
 from relet.context.tracing import Tracing
 from relet.errors import DefinitionError, UsageError, Verdict
 from relet.formats.textsafe import describe, storable
-from relet.job.job import DELAYED, NewJob, Options, encode_trace
+from relet.job.job import NewJob, Options
 from relet.job.steps import StepRow
+from relet.job.trace import DELAYED, encode_trace
 from relet.logs import get_logger
 from relet.logs.job_context import keep_failure_context
 

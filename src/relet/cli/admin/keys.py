@@ -12,7 +12,7 @@ from relet.operations import keys
 from relet.records.access import EncryptionKey, KeyReport
 from relet.records.formatting import plural
 from relet.runtime.clock import SECOND, Clock, secret
-from relet.store.port.access import Scanned
+from relet.store.port.encryption import Scanned
 
 
 def configure(parser: Parser) -> None:

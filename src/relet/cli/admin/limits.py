@@ -13,7 +13,8 @@ from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, closest_match, positive_int
 from relet.operations import limits, workers
 from relet.operations.limits import KeyPage
-from relet.operations.operation import Operation, protection_lifted
+from relet.operations.operation import Operation
+from relet.operations.protections import protection_lifted
 from relet.records.formatting import ago, plural
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.store.port.page import page_size

@@ -17,7 +17,9 @@ from relet.formats.moment import time_text
 from relet.formats.names import queue_name
 from relet.operations import queues
 from relet.operations.breakers import open_breakers
-from relet.operations.operation import Operation, parse_partial_rule, protection_lifted
+from relet.operations.operation import Operation
+from relet.operations.partial_update import parse_partial_rule
+from relet.operations.protections import protection_lifted
 from relet.records.breakers import BreakerStatus
 from relet.records.formatting import ago, plural
 from relet.records.queues import CAP, QueueInfo

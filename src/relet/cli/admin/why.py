@@ -17,9 +17,9 @@ from relet.formats.ids import SHOWN_DIGITS, ShortId
 from relet.job.state import State
 from relet.operations import jobs
 from relet.operations.not_found import UnregisteredRoutine, look_up
-from relet.operations.perform import stored_names
 from relet.operations.schedules import routine_of_function
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
+from relet.operations.stored_names import stored_names
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
 from relet.records.record import to_output

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.adapter import Adapter
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import find_broker_features
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, marked_not_begun
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_reports, set_up_logging
-from relet.contrib.celery.routing import find_broker_features
 from relet.contrib.celery.run import ResultWatcher, send_requested_signal
 from relet.contrib.celery.schedules import declare_schedules
 from relet.contrib.celery.services import running_services

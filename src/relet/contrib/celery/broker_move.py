@@ -18,10 +18,11 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import known_calls
 from relet.contrib.celery.history import revoked_key
 from relet.contrib.celery.jobs import build_job, index_relatives, related_ids
 from relet.contrib.celery.messages import Message, Route, Sending
-from relet.contrib.celery.routing import is_broadcast, known_calls, routed_queue
+from relet.contrib.celery.routing import is_broadcast, routed_queue
 from relet.contrib.celery.transport import to_message
 from relet.errors import ReletError, UsageError
 from relet.formats.redact import redact_url

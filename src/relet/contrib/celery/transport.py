@@ -12,11 +12,12 @@ from typing import Any, Self, TypeVar
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import warn_of_expiration
 from relet.contrib.celery.control import purge_queues
 from relet.contrib.celery.group_writer import current_writer, write_alone
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import JSON, NEW_ID, SENDING, Call, Message, Route, Sending
-from relet.contrib.celery.routing import bound_queues, warn_of_expiration
+from relet.contrib.celery.routing import bound_queues
 from relet.contrib.celery.run import CURRENT_RUN
 from relet.errors import SchemaMismatch, StoreError, StoreUnavailable, UsageError
 from relet.introspection.celery import exceptions, is_declaration_discarded, kombu, kombu_json, virtual

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from relet.formats.moment import from_at
 from relet.formats.redact import redact, urls_to_hosts
 from relet.formats.textsafe import clip, one_line
-from relet.operations.problems import failures, integrations, jobs, queues, runs, schedules, store, waits, workers
+from relet.operations.problems import deliveries, failures, jobs, queues, runs, schedules, store, tokens, waits, workers
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.alerts import Silence
@@ -52,9 +52,9 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     schedules.stopped_beats,
     store.stalled_inbox,
     store.stalled_outbox,
-    integrations.webhook_problems,
-    integrations.failing_alerts,
-    integrations.expiring_tokens,
+    deliveries.webhook_problems,
+    deliveries.failing_alerts,
+    tokens.expiring_tokens,
     store.node_problems,
     store.jobs_left_behind,
 )

@@ -54,7 +54,7 @@ For such a user, all other results stay encrypted (see `Cipher.concealing`). The
 
 
 class Cipher:
-    """Encrypts and decrypts the values of one database connection. See `relet.store.port.access.Encryption`.
+    """Encrypts and decrypts the values of one database connection. See `relet.store.port.encryption.Encryption`.
 
     Raises SettingsError if the encryption keys cannot be loaded.
     """

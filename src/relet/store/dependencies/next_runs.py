@@ -30,7 +30,8 @@ import msgspec
 from relet.job.job import ParentEnd
 from relet.job.stored_texts import DUE
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
-from relet.store.dependencies.waits import base_key, key_range, next_key, waits_for, waits_for_dead_job
+from relet.store.dependencies.stored_keys import base_key, key_range, next_key
+from relet.store.dependencies.waits import waits_for, waits_for_dead_job
 
 # ── Next runs ──
 

@@ -47,7 +47,7 @@ from relet.store.dependencies.consequences import (
     release_jobs,
 )
 from relet.store.dependencies.next_runs import serialize_next_runs
-from relet.store.dependencies.waits import base_key
+from relet.store.dependencies.stored_keys import base_key
 from relet.store.limits.keyed_limits import free_marked
 from relet.store.port.isolation import Selection
 from relet.store.port.values import ReadyPosition, VerifyResult

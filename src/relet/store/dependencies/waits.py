@@ -19,30 +19,24 @@ Who checks for cycles:
 - The retry of a dead job makes its changes first, and then calls `find_cycle` in the same transaction.
 - A flow and a concurrent enqueue can create a cycle that neither sees. `jobs/flow_jobs.py` ends it later.
 
-The functions that search for cycles are generators that yield SQL statements and do no I/O.
-
-A duplicate can be queued to run after the original job. The database allows each unique key only once, so a number is
-appended to the duplicate's key. `base_key`, `next_key` and `key_range` handle these keys.
+The functions here are generators that yield SQL statements and do no I/O.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from math import inf
-from typing import Any
 
 from relet.job.job import Options, options_of
 from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
+from relet.store.dependencies.stored_keys import base_key, key_range
 
 _LINE_START = -(2**62)
 _LINE_END = 2**62
 
 MoreWaits = Callable[[Collection[bytes]], SqlScript[set[bytes]]]
 """A callback that takes job ids and returns extra jobs that they wait for. It is used to detect dependency cycles."""
-
-
-# ── Cycles ──
 
 
 def waits_for(waiters: Collection[bytes], awaited: bytes, more_waits: MoreWaits | None = None) -> SqlScript[bool]:
@@ -276,33 +270,3 @@ def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes
 
 def _fetch(name: str, nodes: Iterable[bytes]) -> SqlScript[list[Row]]:
     return (yield SqlStep(name, [{"job_id": node} for node in sorted(nodes)], fetch=True))
-
-
-# ── The stored keys of duplicates ──
-
-
-_SEPARATOR = "\x1f"
-
-
-def base_key(key: str) -> str:
-    """Return the original unique key, without the number that the store appends when several jobs share the key."""
-    return key.partition(_SEPARATOR)[0]
-
-
-def next_key(key: str) -> str:
-    """Return the stored form of a unique key for the next duplicate job, given its stored form for the previous job.
-
-    Jobs with the same unique key can be queued one behind another, but the database allows each value only once. The
-    first job stores the plain key. Later jobs add the suffix 1, 2 and so on.
-    """
-    base, _, nth = key.partition(_SEPARATOR)
-    return f"{base}{_SEPARATOR}{int(nth or 0) + 1:09}"
-
-
-def key_range(task: str, key: str) -> dict[str, Any]:
-    """Return the SQL parameters that select all jobs with this unique key.
-
-    When several jobs share a unique key, the later ones are stored with a number appended to the key. The parameters
-    describe a range of keys, so that those jobs match too.
-    """
-    return {"task": task, "key": key, "key_end": f"{key} "}

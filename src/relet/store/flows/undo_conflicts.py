@@ -11,7 +11,8 @@ from collections.abc import Collection, Sequence
 from relet.job.job import options_of
 from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.db_connection import SqlScript, SqlStep
-from relet.store.dependencies.waits import key_range, waits_for
+from relet.store.dependencies.stored_keys import key_range
+from relet.store.dependencies.waits import waits_for
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:

@@ -16,9 +16,9 @@ from relet.formats.textsafe import storable
 from relet.job.job import Flag, options_of
 from relet.job.state import State
 from relet.store.db.arguments import set_arguments
+from relet.store.db.backup_rows import BATCH_COLUMNS, COLUMNS
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, run_script
-from relet.store.db.statements import BATCH_COLUMNS, COLUMNS
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.listing import job_row
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES, job_params

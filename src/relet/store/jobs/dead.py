@@ -46,7 +46,8 @@ from relet.store.dependencies.consequences import (
 from relet.store.dependencies.next_runs import keep_behind_run_in_progress, run_first
 from relet.store.dependencies.reading import CancelledJob, ClosedEdge, batch_of, find_skipped
 from relet.store.dependencies.resolve import notify_remaining_children
-from relet.store.dependencies.waits import find_cycle, is_awaited, key_range, next_key
+from relet.store.dependencies.stored_keys import key_range, next_key
+from relet.store.dependencies.waits import find_cycle, is_awaited
 from relet.store.flows.reading import flows_among
 from relet.store.flows.reset import records_to_reset, reset_records
 from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow

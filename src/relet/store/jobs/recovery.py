@@ -1,21 +1,18 @@
 """Register workers, renew their leases, and take back the jobs of workers that have stopped or died.
 
 A worker's registration in the database is called its session.
-
-Workers also record fingerprints, which identify the versions of a task's argument classes.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import msgspec
 from msgspec.structs import asdict
 
 from relet.formats.ids import id_text
 from relet.job.job import Claim, Counters
-from relet.job.newer_code import OtherCode
 from relet.job.outcome import Ended
 from relet.job.poison import TOO_MANY_SUSPICIONS, HeldJob, assign_blame
 from relet.job.requirements import VERSION_NEEDS
@@ -24,6 +21,7 @@ from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in, run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.jobs.fingerprints import write_fingerprints
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.reorder import postpone_until
 from relet.store.limits.breakers import tripped
@@ -33,9 +31,6 @@ from relet.store.port.store import KnownClaims
 from relet.store.port.values import Reclaimed, RunControl, SessionInfo, SessionStats, SessionStatus
 
 _NO_SESSION = bytes(16)
-
-
-# ── Sessions ──
 
 
 class SessionMethods(StoreMethods):
@@ -311,38 +306,3 @@ def _apply_consequences(tx: Tx, flags: dict[bytes, int], cancelled: Sequence[byt
             [(job_id, RunResult.CANCELLED) for job_id in cancelled] + [(job_id, RunResult.DEAD) for job_id in dead]
         ),
     )
-
-
-# ── Fingerprints ──
-
-
-class FingerprintMethods(StoreMethods):
-    """The store methods that tell a worker whether another version of the code is coming or has gone."""
-
-    def record_fingerprints(self, fingerprints: Mapping[str, str]) -> None:
-        """Record that workers have these fingerprints, by task name. `open_session` does this for a Python worker."""
-        if fingerprints:
-            with self._db.write() as tx:
-                write_fingerprints(tx, fingerprints)
-
-    def other_code(self, session_id: bytes, task: str, queue: str, fingerprint: str) -> OtherCode:
-        """Return what the worker of this session must assume about the code that has this fingerprint of a task."""
-        with self._db.read() as tx:
-            times = tx.all("fingerprint_times", session_id=session_id, task=task, fingerprint=fingerprint)
-            workers = tx.all("fingerprint_workers", session_id=session_id)
-        if not times:
-            return OtherCode.UNSEEN
-        ((first_seen_at, started_at),) = times
-        is_newer = started_at is None or first_seen_at > started_at
-        # A worker without a list of queues serves all of them.
-        is_live = any(
-            json.loads(by_task).get(task) == fingerprint and queue in (json.loads(queues) or [queue])
-            for queues, by_task in workers
-        )
-        return OtherCode.DEPLOYED if is_newer or is_live else OtherCode.GONE
-
-
-def write_fingerprints(tx: Tx, fingerprints: Mapping[str, str]) -> None:
-    """Insert the new ones of these fingerprints, in a fixed order so that two starting workers cannot deadlock."""
-    if rows := [{"task": task, "fingerprint": fingerprints[task]} for task in sorted(fingerprints)]:
-        tx.many("fingerprint_record", rows)

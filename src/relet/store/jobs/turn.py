@@ -2,15 +2,12 @@
 
 This is the first part of `Store.turn`, the transaction in which a worker reports on its jobs and then claims new ones.
 The code calls saving a job's outcome "settling" it.
-
-`RelationalEffects` settles a job outside a turn, in one transaction with the task's own database writes.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, ExitStack
 from operator import itemgetter
 from typing import Any
 
@@ -18,7 +15,7 @@ from relet.job.job import Flag
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.store.db.db_connection import DbConnection, Params, Row, Tx, run_script
+from relet.store.db.db_connection import Params, Row, Tx, run_script
 from relet.store.db.options import with_changes, with_false_start
 from relet.store.dependencies.consequences import CONSEQUENCE_FLAGS, Moved, consequences
 from relet.store.flows.undo import release_needed_undos
@@ -30,9 +27,6 @@ from relet.store.limits.queue_limits import (
     refund_queue_rates,
     used_queue_rate,
 )
-from relet.store.metrics.costs import write_spend
-from relet.store.metrics.run_stats import count_runs
-from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage, LimitPause
 
 _INSERT_STATEMENTS = {
@@ -55,9 +49,6 @@ _KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 _REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
 _TAKEN_BACK = (Ended.LOST, Ended.RELEASE)
-
-
-# ── The turn ──
 
 
 def write_job_updates(tx: Tx, session_id: bytes, updates: JobUpdates) -> list[JobUsage]:
@@ -262,85 +253,3 @@ def _flags_to_set(settle: Settle) -> int:
     """Return the flags that a job gets if it is rescheduled."""
     gains_limits = settle.option_changes is not None and "gates" in settle.option_changes
     return _RESUMES * settle.resumes | _KEEPS_PLACE * settle.keeps_place | _GATED * gains_limits
-
-
-# ── A task's own transaction ──
-
-
-class _RollBack(Exception):
-    """Raised internally to leave the transaction's block with a rollback. It never reaches a caller."""
-
-
-class RelationalEffects:
-    """A transaction that commits a task's own database writes together with the outcome of its job.
-
-    Saving the outcome locks the worker's row in the table `session`. The task may run for a long time, so that row is
-    locked only just before the commit.
-
-    A worker uses this class as an `EffectsTransaction`. Code outside a worker has no outcome to save, and uses it as a
-    plain `StoreTransaction`. Both interfaces are in `relet.store.port.store`.
-    """
-
-    def __init__(self, db: DbConnection, session_id: bytes, store: Store) -> None:
-        self.store = store
-        self.take_over = db.take_over
-        self._session_id = session_id
-        self._stack = ExitStack()
-        self._tx = self._stack.enter_context(self._begin(db))
-
-    def _begin(self, db: DbConnection) -> AbstractContextManager[Tx]:
-        return db.long_transaction()
-
-    @property
-    def connection(self) -> Any:
-        return self._tx.connection
-
-    def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Commit the job's outcome together with the task's own database writes.
-
-        If the store refuses the outcome, for example because the worker has lost the job, everything is rolled back.
-        The job cannot be taken from the worker in the middle of this write, even if its lease expires. A lock on the
-        worker's row in the table `session` prevents that.
-        """
-        answer = SettleAnswer.FENCED
-        try:
-            with self._stack:
-                answer = self._write_outcome(settle, updates)
-                if answer is not SettleAnswer.ACCEPTED:
-                    raise _RollBack
-        except _RollBack:
-            pass
-        return answer
-
-    def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        self._tx.all("session_lock_shared", session_id=self._session_id)
-        pauses = (*updates.limit_pauses, *(self._write_updates(settle, updates) if updates else ()))
-        (answer,) = write_settles(self._tx, self._session_id, [settle], pauses=pauses)
-        count_runs(self._tx, [settle], [answer])
-        return answer
-
-    def commit(self) -> None:
-        with self._stack:
-            pass
-
-    def _write_updates(self, settle: Settle, updates: JobUpdates) -> list[LimitPause]:
-        """Write the job's progress, logs and costs.
-
-        If the costs use up a spending budget, a concurrency or rate limit may have to be paused. Return those pauses
-        for the caller to apply.
-
-        The worker may be saving the same progress and logs on another connection (`Store.turn`). To avoid a deadlock,
-        both connections first lock the job's row in the table `running`.
-        """
-        self._tx.all("settle_lock", job_id=settle.job_id, session_id=self._session_id, epoch=settle.epoch)
-        return write_spend(self._tx, write_job_updates(self._tx, self._session_id, updates))
-
-    def is_connection_loss(self, error: BaseException) -> bool:  # noqa: ARG002  a SQLite file cannot disconnect
-        return False
-
-    def roll_back(self) -> None:
-        try:
-            with self._stack:
-                raise _RollBack
-        except _RollBack:
-            pass

@@ -43,14 +43,8 @@ from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.dependencies.next_runs import edge_params
-from relet.store.dependencies.waits import (
-    base_key,
-    key_range,
-    line_waits_for,
-    next_key,
-    waits_for,
-    would_wait_for_itself,
-)
+from relet.store.dependencies.stored_keys import base_key, key_range, next_key
+from relet.store.dependencies.waits import line_waits_for, waits_for, would_wait_for_itself
 from relet.store.flows.requirement import with_need
 from relet.store.jobs.insert_params import edge_params_of, waiting_params
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, postpone_until

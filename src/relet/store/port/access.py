@@ -1,13 +1,8 @@
-"""The store's types for access to data: tokens, sign-ins, the audit log, and encryption at rest."""
+"""The rows for HTTP access: tokens, sign-ins, the audit log and idempotency keys."""
 
 from __future__ import annotations
 
-from collections import Counter
-from typing import NamedTuple, Protocol
-
 import msgspec
-
-# ── HTTP access ──
 
 
 class TokenRow(msgspec.Struct, frozen=True):
@@ -65,39 +60,3 @@ class OnceRow(msgspec.Struct, frozen=True):
     """True if the caller must execute the HTTP request, because no other request with the same idempotency key has
     finished or is in progress.
     """
-
-
-# ── Encryption at rest ──
-
-
-class Encryption(Protocol):
-    """The encryption keys and decryption state of one store connection."""
-
-    key_ids: tuple[str, ...]
-    """The fingerprints of all configured keys."""
-    current: str | None
-    """The fingerprint of the key that encrypts new values, or None if values are written unencrypted."""
-    concealing: bool
-    """While True, queries do not decrypt job data. This is for users who may not see that data.
-
-    The arguments of jobs that a worker takes to run are still decrypted.
-    """
-    decrypted: int
-    """The number of values that this connection has decrypted."""
-
-    def has_term(self, stored: str, term: str) -> bool:
-        """Return whether encrypted job arguments contain this searchable term, for example `user.id=42`."""
-        ...
-
-
-class Scanned(NamedTuple):
-    """The result of scanning one page of stored values: how many of them use each encryption key."""
-
-    values: Counter[str | None]
-    """The number of stored values per encryption key fingerprint, after any re-encryption.
-
-    None counts unencrypted values.
-    """
-    rewritten: int
-    next: str | None
-    """The value to pass as `after` to scan the next page, or None if this was the last page."""

@@ -20,9 +20,10 @@ from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.runtime.clock import MS, SystemClock
 from relet.store.connections.connectivity import ReconnectWindow
+from relet.store.db.backup_rows import backup_statements
 from relet.store.db.call_timer import current_timer
 from relet.store.db.db_connection import ENDED_EARLY, Params, Row
-from relet.store.db.statements import LazyStatements, backup_statements, for_postgres, load, parameters, rename
+from relet.store.db.statements import LazyStatements, for_postgres, load, parameters, rename
 from relet.store.postgres.address import Address
 from relet.store.postgres.arrays import encoded_columns, of_encoded, takes_arrays
 from relet.store.postgres.connection import (

@@ -22,7 +22,8 @@ from relet.errors import StoreUnavailable, UsageError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
 from relet.store.db.db_connection import DbConnection, Tx
-from relet.store.jobs.turn import RelationalEffects, fence_of
+from relet.store.jobs.effects import RelationalEffects
+from relet.store.jobs.turn import fence_of
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates

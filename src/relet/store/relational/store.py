@@ -20,15 +20,17 @@ from relet.store.dependencies.resolve import DependencyMethods, OrderKeyMethods
 from relet.store.flows.recording import write_records
 from relet.store.jobs.adapters import AdapterMethods
 from relet.store.jobs.chunks import ChunkMethods
+from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
 from relet.store.jobs.enqueue_routes import Route, choose_route
+from relet.store.jobs.fingerprints import FingerprintMethods
 from relet.store.jobs.flow_jobs import DeadlockMethods
 from relet.store.jobs.inbox import InboxMethods, OutboxMethods
 from relet.store.jobs.late_jobs import LateJobMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
-from relet.store.jobs.recovery import FingerprintMethods, SessionMethods
+from relet.store.jobs.recovery import SessionMethods
 from relet.store.jobs.run_locks import RunLocksMethods
-from relet.store.jobs.turn import RelationalEffects, write_job_updates, write_settles
+from relet.store.jobs.turn import write_job_updates, write_settles
 from relet.store.jobs.unique import needs_resolving
 from relet.store.limits.breakers import BreakerMethods
 from relet.store.limits.pauses import PauseMethods

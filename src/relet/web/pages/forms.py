@@ -25,8 +25,10 @@ from relet.formats.duration import exact_us
 from relet.formats.moment import is_now, with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.access import FOREVER
-from relet.operations.operation import NONE, AnyOperation, Input, protection_lifted
+from relet.operations.operation import AnyOperation, Input
+from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
+from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor

@@ -24,8 +24,9 @@ from relet.errors import NotFound
 from relet.formats.hidden_argument import visible_arguments
 from relet.formats.ids import ID_DIGITS, ShortId, id_text
 from relet.formats.redact import redact, redact_json
-from relet.job.job import decode_trace, options_of
+from relet.job.job import options_of
 from relet.job.state import State
+from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
 from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME

@@ -17,7 +17,8 @@ from relet.job.state import ENDED, State
 from relet.operations import jobs
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
-from relet.operations.perform import InvalidInput, check_permission, stored_names
+from relet.operations.perform import InvalidInput, check_permission
+from relet.operations.stored_names import stored_names
 from relet.operations.visitor import Visitor
 from relet.records.admin import SavedView
 from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT

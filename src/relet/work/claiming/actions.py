@@ -1,27 +1,23 @@
 """The store calls that the `Consumer` state machine requests and `ConsumerThread` performs, and their results.
 
-The requests and results only hold values. `Bisection` decides what to save next after the store has rejected a
-transaction. This module does no I/O.
+These classes only hold values.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from relet.job.chunk import ChunkKey, ChunkSpec
 from relet.job.job import Claim, ClaimKey
-from relet.job.outcome import Ended
-from relet.job.settlement import DeadReason, Settle, SettleAnswer
+from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.rules.limits.limits import GateKey
-from relet.runtime.clock import SECOND
 from relet.store.port.values import BreakerReport, ClaimRequest, JobUpdates, Lane, TurnResult
+from relet.work.claiming.bisection import Part
 from relet.work.claiming.lanes import LanePlan
 
 
@@ -253,106 +249,3 @@ def sort_by_answer(
     unsuccessful = [one for one, answer in answered if answer is SettleAnswer.ACCEPTED and one.to is not succeeded]
     repeated = sum(one.to is not succeeded for one, answer in answered if answer is SettleAnswer.REPLAYED)
     return refused, unsuccessful, len(settles) - len(refused) - len(unsuccessful) - repeated
-
-
-# ── Retrying a rejected transaction ───────────────────────────────────────────────────────────────────────────────────
-TRIES_BEFORE_SIMPLIFYING = 2
-RETRY_DELAY_US = 30 * SECOND
-
-
-class Part(msgspec.Struct, frozen=True):
-    """A group of job results that the worker tries to save again.
-
-    When the store rejects a transaction, the worker retries the results in smaller groups to find the bad result.
-    """
-
-    session_id: bytes
-    settles: tuple[Settle, ...]
-    original: Settle | None = None
-    """The job's original result, if the store refused to save it and the worker is retrying with a simpler version.
-
-    The simpler version has no return value, and only ASCII in its error text. None if no result was simplified.
-    """
-    tries: int = 0
-
-
-class Bisection:
-    """Finds the one job result (`Settle`) that makes the store reject a transaction, so that the others can be saved.
-
-    The results of a rejected transaction are split in halves and retried, until the bad one is alone. What happens next
-    depends on why the store rejects it:
-
-    - If the store rejects its data twice, a simplified copy is tried, without the return value and with ASCII-only
-      error text. If the store accepts the copy, the data was at fault, and the job counts as failed.
-    - If the store rejects the copy too, the store is at fault. The original result is kept and retried later.
-    - If the reason is not the data at all, the result is also kept and retried later.
-    """
-
-    def __init__(self) -> None:
-        self._parts: deque[Part] = deque()
-        self._postponed: list[tuple[int, Part]] = []
-
-    def next(self, now: int) -> Part | None:
-        """Return the next group of job results that the worker should try to save again, or None if none is due."""
-        if self._parts:
-            return self._parts.popleft()
-        if self._postponed and self._postponed[0][0] <= now:
-            return self._postponed.pop(0)[1]
-        return None
-
-    def wake_at(self) -> int | None:
-        """Return the time of the next attempt to save a rejected job result, or None if no attempt is scheduled."""
-        return self._postponed[0][0] if self._postponed else None
-
-    def begin(self, session_id: bytes, settles: Sequence[Settle]) -> None:
-        """Begin the search for the bad job result, after the store has rejected a transaction that saved `settles`.
-
-        The first step is to save all these results again in a transaction of their own. They are split into halves only
-        if that fails too.
-        """
-        if settles:
-            self._parts.append(Part(session_id, tuple(settles)))
-
-    def put_back(self, part: Part) -> None:
-        """Put a group of job results back at the front of the retry queue, after a write of them got no reply."""
-        self._parts.appendleft(part)
-
-    def refused(self, part: Part, now: int, *, is_data_error: bool) -> Settle | None:
-        """Plan the next attempt to save a group of job results (`part`), after the store has rejected it again.
-
-        A group of several results is split into halves, to find the bad result. A single result is tried again, now or
-        after a delay.
-
-        If the store keeps rejecting the data of a single result, that result is replaced by a simpler copy without the
-        job's return value. This method then returns the original result. In all other cases it returns None.
-        """
-        culprit, *others = part.settles
-        if others:
-            middle = len(part.settles) // 2
-            for half in (part.settles[middle:], part.settles[:middle]):
-                self._parts.appendleft(Part(part.session_id, half))
-            return None
-        if part.original is None and part.tries + 1 < TRIES_BEFORE_SIMPLIFYING:
-            self._parts.append(replace(part, tries=part.tries + 1))
-            return None
-        if not is_data_error or part.original is not None or _simplified(culprit) == culprit:
-            self._postponed.append((now + RETRY_DELAY_US, Part(part.session_id, (part.original or culprit,))))
-            return None
-        self._parts.appendleft(Part(part.session_id, (_simplified(culprit),), original=culprit))
-        return culprit
-
-
-def _simplified(culprit: Settle) -> Settle:
-    """Simplify a job outcome that the store has rejected, so that the worker can try to save it again.
-
-    The returned copy has no result, no traceback, and a short ASCII error. A successful job becomes a dead letter,
-    because its result cannot be saved.
-    """
-    error = culprit.error.encode("ascii", "replace").decode()[:500] or "the store refused the result of this run"
-    simplified = msgspec.structs.replace(culprit, result=None, error=error, stack="")
-    if culprit.to is not State.SUCCEEDED:
-        return simplified
-    counters = culprit.counters._replace(attempt=culprit.counters.attempt + 1)
-    return msgspec.structs.replace(
-        simplified, ended=Ended.FAILURE, to=State.DEAD, counters=counters, dead_reason=DeadReason.PERMANENT
-    )

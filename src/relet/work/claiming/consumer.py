@@ -42,7 +42,6 @@ from relet.store.port.values import ClaimRequest, Notification, ProbeClaim, Turn
 from relet.work.claiming.actions import (
     Action,
     AuxiliaryCall,
-    Bisection,
     CheckPauses,
     ClaimAwaited,
     CountCall,
@@ -60,6 +59,7 @@ from relet.work.claiming.actions import (
     sort_by_answer,
 )
 from relet.work.claiming.ahead import ClaimsAhead
+from relet.work.claiming.bisection import Bisection
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, WorkerBreakers
 from relet.work.claiming.chunks import Chunks
 from relet.work.claiming.config import WorkerConfig

@@ -7,7 +7,7 @@ abandoned job returns later, its result is ignored.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from threading import Lock
@@ -17,14 +17,14 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters, Flag
+from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
 from relet.logs.job_context import failure_context
 from relet.maintain.late_jobs import backlogs_behind
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, Rng, ticks
 from relet.runtime.events import Emitter, ignore
-from relet.store.port.flows import Recorded, StepRecord, WriteMode
+from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import Backlog, JobUpdate, JobUsage, Passes
@@ -32,23 +32,16 @@ from relet.work.claiming.breakers import BLOCKED_BY_BREAKER, FAILED, GuardedOutc
 from relet.work.claiming.update_buffer import Line, LineKey
 from relet.work.registry import PreparedTasks, RegisteredTask, Registry
 from relet.work.runs.chunks import ChunkCall, ChunkExecutor, ChunkItem
-from relet.work.runs.events import UsageTotals, report_failed_step, report_run_end
+from relet.work.runs.events import report_failed_step, report_run_end
 from relet.work.runs.field_check import FieldCheck
 from relet.work.runs.forked import ForkHandlers
 from relet.work.runs.run import Executor, NullExecutor, Run, RunStop, RunTimer
 from relet.work.runs.stats import WorkerRunStats
+from relet.work.runs.usage import UsageTotals
 from relet.work.system.task_lookup import import_location
 
 KILL_WAIT_US = 5 * SECOND
 """How long to wait for a killed child process to exit."""
-_PASSED = Outcome(Ended.SUCCESS)
-_LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
-_SUCCESS = Ended.SUCCESS
-_SHOW = WriteMode.SHOW
-_TASK_AND_COUNTERS = attrgetter("task", "counters")
-_KEY = attrgetter("key")
-_BATCH = int(Flag.BATCH)
-_WAIT = Ended.WAIT
 
 
 class Executors(NamedTuple):
@@ -509,31 +502,13 @@ class Runner:
         return self.open_effects(session_id, mark)
 
 
+_PASSED = Outcome(Ended.SUCCESS)
+_LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
+_SUCCESS = Ended.SUCCESS
+_SHOW = WriteMode.SHOW
+_TASK_AND_COUNTERS = attrgetter("task", "counters")
+_KEY = attrgetter("key")
+
+
 def _no_effects(_session_id: bytes, _mark: RunMark) -> EffectsTransaction:
     raise UsageError("ctx.transaction() is not available, because this job runs without a connection to a database.")
-
-
-# ── Acknowledging the steps of flows ──────────────────────────────────────────────────────────────────────────────────
-
-
-def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], answers: Sequence[Recorded] = ()) -> None:
-    """Tell each running flow whether its steps in `records` were saved.
-
-    `answers` holds the store's reply for each record. It is empty if the store rejected the data of the whole
-    transaction.
-    """
-    for index, record in enumerate(records):
-        row = record.row
-        run = runs.get((row.job_id, record.epoch))
-        if run is not None and record.writing is not _SHOW and (callback := run.on_recorded) is not None:
-            callback((row.name, row.key), answers[index] if answers else None)
-
-
-def may_wake_flows(settles: Iterable[Settle]) -> bool:
-    """Return True if saving these job results may allow a suspended flow to resume.
-
-    There are two cases:
-    - The job is a flow that has just been suspended. The event that it waits for may have arrived already.
-    - The job belongs to a batch, so it may be a child job that a flow is waiting for.
-    """
-    return bool([settle for settle in settles if settle.ended is _WAIT or settle.flags & _BATCH])

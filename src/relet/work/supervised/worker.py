@@ -14,7 +14,8 @@ from relet.formats.duration import MAX_US
 from relet.runtime.threads import Thread
 from relet.runtime.version import __version__
 from relet.store.port.store import Store
-from relet.work.supervised.client import Died, Drain, Order, Phase, Report, SupervisorClient, Weigh
+from relet.work.supervised.client import SupervisorClient
+from relet.work.supervised.protocol import Died, Drain, Order, Phase, Report, Weigh
 from relet.work.worker import Worker
 
 STATUS_EVENTS = frozenset(

@@ -32,7 +32,8 @@ from relet.store.cluster.etcd_process import (
 )
 from relet.store.cluster.log import NoAnswer, NotSent
 from relet.store.cluster.members import NumberTaken, join
-from relet.store.cluster.node.state import NodeContext, check_ports
+from relet.store.cluster.node.ports import check_ports
+from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.obstacles import CannotStart, Obstacle
 from relet.store.cluster.peers import REQUEST_TIMEOUT_US, fetch_statuses
 

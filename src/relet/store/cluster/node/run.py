@@ -29,7 +29,8 @@ from relet.store.cluster.node.etcd_supervisor import EtcdMaintenance, keep_etcd_
 from relet.store.cluster.node.follower import Follower
 from relet.store.cluster.node.monitor import ClockCheck, Monitor
 from relet.store.cluster.node.periodic import ROUND_US, PeriodicTasks
-from relet.store.cluster.node.state import NodeContext, WriterQueue, unreachable_ports
+from relet.store.cluster.node.ports import unreachable_ports
+from relet.store.cluster.node.state import NodeContext, WriterQueue
 from relet.store.cluster.replica import Damaged, connect
 from relet.store.sqlite.open import refuse_network
 
