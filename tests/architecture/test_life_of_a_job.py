@@ -61,3 +61,17 @@ def test_plain_job_calls_every_named_function_in_the_named_file(shared_url: str)
 
     assert len(named) > 10
     assert not_called == []
+
+
+def test_reading_list_starts_at_names_that_its_files_define():
+    rows = re.findall(r"^\| `([\w/]+\.(?:py|sql))` \| (.*?) \|", PAGE.partition("## A reading list")[2], re.MULTILINE)
+    names = [(file, name) for file, cell in rows for name in re.findall(r"(\w+)`", cell)]
+
+    undefined = [
+        (file, name)
+        for file, name in names
+        if not re.search(rf"(def|class|name:) {name}\b", (PACKAGE / file).read_text())
+    ]
+
+    assert len(names) > 20
+    assert undefined == []

@@ -1,6 +1,6 @@
 """The core job types: a new job, its options, a worker's claim on it, and its counters of attempts and crashes.
 
-Priorities and the stored form of a job's trace context are also defined here.
+Priorities are also defined here.
 """
 
 import re

@@ -1,7 +1,6 @@
 """Run a query or an administrative action: check the caller's permissions, validate the input, and write the audit log.
 
-A missing or mistyped input field is explained in the words of a form, based on its declared type. The queue and task
-names that the store knows are used to complete a short name or to correct a typo.
+A missing or mistyped input field is explained in the words of a form, based on its declared type.
 """
 
 from __future__ import annotations

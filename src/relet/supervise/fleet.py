@@ -2,8 +2,6 @@
 
 A program runs as one or more instances. Each instance has a `Slot`, a state machine that decides when to start and stop
 its process. This module carries out those decisions, and tells the `Slot` what happens to the process.
-
-It also tracks rolling reloads, and measures the memory and CPU time of each process.
 """
 
 from __future__ import annotations

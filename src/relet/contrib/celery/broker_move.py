@@ -142,7 +142,7 @@ def received_message(celery: Any, received: Any, queue: str) -> Message:
         "content-encoding": received.content_encoding,
     }
     route = Route(received.delivery_info.get("exchange") or "", received.delivery_info.get("routing_key") or "")
-    message = to_message(raw, queue, route, Sending(((), {}), has_new_id=False))
+    message: Message = to_message(raw, queue, route, Sending(((), {}), has_new_id=False))
     args, kwargs, canvas = message.delivered(celery).payload
     message.call = args, kwargs
     message.related_ids = related_ids({**(canvas or {}), "group_id": message.headers.get("group")})

@@ -1,6 +1,6 @@
-"""The state that the threads of a node process share, and the check of the node's ports before it joins the cluster.
+"""The state that the threads of a node process share.
 
-The state consists of the node's identity, its status, its reasons to refuse writes and its copy of the writers' queue.
+It consists of the node's identity, its status, its reasons to refuse writes and its copy of the writers' queue.
 """
 
 from __future__ import annotations
@@ -23,8 +23,6 @@ from relet.store.cluster.folder import NodeFolder, StateWriter
 from relet.store.cluster.log_files import LogFile
 from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus
-
-# ── Shared state ──
 
 
 class NodeContext:
