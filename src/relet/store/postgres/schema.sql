@@ -1989,10 +1989,18 @@ begin
     end loop;
     return null;
 end $$;
--- The condition starts to hold notifications back, and is therefore true only for a transaction's first job.
+
+-- Start to hold notifications back for `notify_at_commit`. The result is true only for a transaction's first job.
+create function relet.begins_to_hold() returns boolean language plpgsql as $$
+begin
+    if current_setting('relet_wake.by_notice', true) = 'on' or current_setting('relet_wake.held', true) <> '' then
+        return false;
+    end if;
+    return set_config('relet_wake.held', '[]', true) is not null;
+end $$;
+-- The server plans this condition for each statement, so keep it short. Its first half spares Relet's own rows the call.
 create constraint trigger ready_commit after insert on relet.ready deferrable initially deferred for each row
-    when (case when current_setting('relet_wake.by_notice', true) = 'on' or current_setting('relet_wake.held', true) <> ''
-               then false else set_config('relet_wake.held', '[]', true) is not null end)
+    when (current_setting('relet_wake.by_notice', true) is distinct from 'on' and relet.begins_to_hold())
     execute function relet.notify_at_commit();
 
 -- If the server's notification queue is full, a transaction that sends a notification fails at its commit. The queue
