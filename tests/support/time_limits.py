@@ -14,7 +14,7 @@ TIME_LIMITS = (
     "operations.keys.REQUEST_TIME_LIMIT_US",
     "web.request_pool.DEFAULT_TIMEOUT_US",
     "web.pages.exports.TIME_BUDGET_US",
-    "web.pages.job_lookup.TIME_LIMIT_US",
+    "web.pages.job.TIME_LIMIT_US",
     "web.pages.page.PANEL_TIMEOUT_US",
     "web.perform.WRITE_TIMEOUT_US",
     "web.perform.BULK_TIME_BUDGET_US",

@@ -18,16 +18,15 @@ from pathlib import Path
 from typing import Any
 
 IMPORTED = (
-    *(
-        "app.app",
-        "cli.program",
-        "cli.host",
-        "cli.processes.worker",
-        "cli.processes.up",
-        "maintain.runner",
-        "work.worker",
-    ),
-    *("store.sqlite.open", "store.sqlite.insights", "store.postgres.open", "store.postgres.insights"),
+    "app.app",
+    "cli.program",
+    "cli.host",
+    "cli.processes.worker",
+    "cli.processes.up",
+    "maintain.runner",
+    "work.worker",
+    "store.sqlite.open",
+    "store.postgres.open",
 )
 FLAGS = {
     ("-X", "faulthandler"): faulthandler.enable,
