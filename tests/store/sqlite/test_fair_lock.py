@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from threading import Event
+from threading import Event, current_thread, main_thread
 
 import pytest
 
@@ -54,16 +54,18 @@ def test_waiting_writer_gets_the_lock_between_two_transactions_of_a_busy_writer(
     is_waiting = Event()
     may_retry = Event()
 
-    def wait_for_yield(_us: float) -> None:
-        is_waiting.set()
-        may_retry.wait()
+    def pause(_us: float) -> None:
+        if current_thread() is main_thread():  # The busy writer yields.
+            may_retry.set()
+        else:
+            is_waiting.set()
+            may_retry.wait()
 
     url = f"sqlite:///{tmp_path}/jobs.db"
     with closing(open_store(url)) as busy, closing(open_store(url)) as other, ThreadPoolExecutor(1) as pool:
         for name, value in {"ANNOUNCE_AFTER_US": 0, "BACK_TO_BACK_US": MINUTE, "MAX_YIELD_US": MINUTE}.items():
             monkeypatch.setattr(db_connection, name, value)
-        monkeypatch.setattr(db_connection, "pause", wait_for_yield)
-        monkeypatch.setattr(db_connection, "pause", lambda _us: may_retry.set())
+        monkeypatch.setattr(db_connection, "pause", pause)
         try:
             transaction = busy.begin()
             pool.submit(other.pause_queue, "default", "ann", "", None)
