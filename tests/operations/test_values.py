@@ -9,7 +9,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Job, Reject
 from relet.cli import main
-from relet.cli.processes.run import prepare_call, require_failed_job
+from relet.cli.processes.run_job import prepare_call, require_failed_job
 from relet.formats.envelope import PREFIX
 from relet.settings import Settings
 from tests.move.conftest import move, new_store

@@ -48,8 +48,8 @@ os.rename("part", "orphan")
 time.sleep(600)
 """
 UP_WITH_ENDLESS_FAST_STOP = """
-from relet.supervise import lifecycle
-lifecycle.FAST_STOP_US *= 1000
+from relet.supervise import slot
+slot.FAST_STOP_US *= 1000
 from relet.cli import main
 raise SystemExit(main(["up"]))
 """

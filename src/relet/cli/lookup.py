@@ -24,7 +24,7 @@ from relet.formats.textsafe import describe, one_line
 from relet.introspection.frames import traceback_lines
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file, store_location
-from relet.work.system.task_lookup import import_app_module
+from relet.work.system.app_import import import_app_module
 
 if TYPE_CHECKING:
     from relet.app import App

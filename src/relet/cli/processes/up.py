@@ -2,9 +2,6 @@
 
 `relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml. `relet up systemd` prints a
 unit that runs `relet up` as a service.
-
-This machine's node of the cluster store (Relet's replicated database) runs as a child process of `relet up`. Unlike the
-supervised programs, the node is not restarted by a reload. It stops only after the workers have stopped.
 """
 
 from __future__ import annotations
@@ -14,12 +11,11 @@ import re
 import subprocess
 import sys
 from argparse import Namespace
-from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from threading import Event
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -38,16 +34,11 @@ from relet.cli.processes.up_status import (
     send_request,
     state_dir_of,
 )
-from relet.errors import ReletError, SettingsError, StoreError, UsageError
+from relet.errors import ReletError, SettingsError, UsageError
 from relet.introspection.stdlib import set_exit_code
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
-from relet.runtime.threads import Thread
 from relet.settings import Settings
 from relet.settings.sources import find_other_table, project_dir
-from relet.store.cluster.config import Cluster, locate
-from relet.store.cluster.etcd_process import find_etcd
-from relet.store.cluster.local import NodeProcess
-from relet.store.cluster.open import local_connection
 from relet.supervise.control import (
     AskStatus,
     Delete,
@@ -216,6 +207,8 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
         emit = stack.enter_context(logging_to(settings, replace(out, stderr=printer.supervisor_stream)))
         # Recognize a cluster by its URL prefix, because the supervisor process must not import Relet's database code.
         if settings.url.startswith("cluster:"):
+            from relet.cli.processes.up_node import keep_node_running, wait_until_joined
+
             if not args.no_node:
                 stack.enter_context(keep_node_running(settings.url, printer))
             # `relet up --daemon` has a startup timeout, so spend at most half of it waiting for the other nodes.
@@ -434,59 +427,3 @@ def _print_install_advice(user: str, name: str, out: Output) -> None:
     out.info(f"Write it to {file}/{name}.service, then: {manager} daemon-reload && {manager} enable --now {name}")
     if not user:
         out.info("To keep it running after you log out: loginctl enable-linger")
-
-
-# ── The node of the cluster store ──
-
-
-@contextmanager
-def keep_node_running(url: str, printer: ConsolePrinter) -> Generator[None]:
-    """Keep this machine's database cluster node running during the `with` block. Raises SettingsError.
-
-    The node is started whenever it is down.
-    """
-    cluster = locate(url)
-    done = Event()
-    folder = cluster.folder(cluster.local_node())
-    if folder.state() is None:
-        find_etcd()
-
-    def keep_running() -> None:
-        while not done.is_set():
-            if folder.state() is None:
-                child = NodeProcess(cluster.url(folder.number), lambda line: printer.line("node", line.encode()))
-                while child.is_running and not done.wait(0.1):
-                    pass
-                child.stop()
-            done.wait(1)
-
-    thread = Thread(target=keep_running, daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-
-
-def wait_until_joined(url: str, out: Output, timeout_us: int | None) -> None:
-    """Wait until this cluster node has connected to another node for the first time.
-
-    Workers and the web server would fail if they started earlier. With a `timeout_us` of None, wait indefinitely.
-    """
-    cluster = locate(url)
-    clock = SystemClock()
-    if _has_joined(cluster):
-        return
-    out.info(
-        f"workers start when node {cluster.local_folder().number} has connected to another node: run `relet up` there too"
-    )
-    started_at = clock.steady()
-    while not _has_joined(cluster) and (timeout_us is None or clock.steady() - started_at < timeout_us):
-        pause(250 * MS)
-
-
-def _has_joined(cluster: Cluster) -> bool:
-    with suppress(StoreError), local_connection(cluster) as link:
-        return link.position().number > 0
-    return False
