@@ -10,9 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from relet.app import App
-from relet.app.tasks.run_now import Trial
-from relet.app.tasks.task import AnyTask
 from relet.cli.arguments import add_task_arguments, read_arguments
 from relet.cli.exits import CommandError, Exit
 from relet.cli.host import CommandHost
