@@ -162,6 +162,7 @@ class RelationalStore(
         else:
             answers = self._write_general(jobs, batches)
         if route is not Route.PLAIN and not self._db.in_long_transaction:
+            # A plain job waits for nothing, so it needs no check.
             # The SQL function checks a job's limits itself, and its answer says if it could not.
             self._resolve_after_commit(() if route is Route.SINGLE else jobs, answers)
         return answers
