@@ -135,7 +135,7 @@ def test_table_of_faults_repeats_the_measured_rows() -> None:
 def test_table_of_speed_repeats_the_measured_figures() -> None:
     measured = rows(FIGURES, "everyday")
     expected: dict[str, list[str]] = {}
-    for system in [each for each in HEADLINES if each.title in measured]:  # A new row awaits the next run.
+    for system in HEADLINES:
         _, _, enqueues, backlog, start, _ = measured[system.title]
         expected[system.title] = [backlog, enqueues, f"{start.split()[0]} ms"]
 
