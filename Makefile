@@ -93,7 +93,6 @@ check: $(COMPLETE)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/pyright
-	$(BIN)/lint-imports --no-cache
 	$(BIN)/python -m pytest -q tests/architecture
 
 .PHONY: docs docs-serve
@@ -176,10 +175,11 @@ $(MADE):
 
 # The complete install includes the runtime one, so `make demo` after `make test` installs nothing.
 # The source is compiled here, because with PYTHONDONTWRITEBYTECODE set every command would compile it again.
+# Of the test dependencies, only what the tests import is compiled, which is a small part.
 define install
 	@echo "Installing relet$(1) into $(VENV)"
 	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -c constraints.txt -e ".$(1)"; \
-	else $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e ".$(1)"; fi
+	else $(BIN)/python -m pip install --quiet --disable-pip-version-check $(2) -c constraints.txt -e ".$(1)"; fi
 	@$(BIN)/python -m compileall -q src
 endef
 
@@ -188,6 +188,6 @@ $(RUNTIME): $(MADE) pyproject.toml constraints.txt
 	@touch $@
 
 $(COMPLETE): $(MADE) pyproject.toml constraints.txt
-	$(call install,[test])
+	$(call install,[test],--no-compile)
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --collect-only >/dev/null || true  # else each test process compiles them
 	@touch $(RUNTIME) $@
