@@ -251,7 +251,7 @@ STORES: dict[str, tuple[type[FaultyStore], int]] = {
     "fence by state only": (FencedByState, 15),
     "fence by id only": (FencedById, 15),
     "settle accepted after reclaim": (SettledAfterReclaim, 322),
-    "renewal resurrects an ended session": (Resurrecting, 161),
+    "renewal resurrects an ended session": (Resurrecting, 220),
     "lease from the worker's clock": (LeasedByWorkersClock, 0),
     "reclaim of good leases": (ReclaimedOnSight, 0),
     "a slot is free before its job has ended": (LeakingSlots, 0),

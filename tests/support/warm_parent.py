@@ -117,6 +117,8 @@ if __name__ == "__main__":
     sys.path[0] = sys.argv[1]  # Import the same copy of Relet as the tests, which may not be the installed one.
     for module in IMPORTED:
         import_module(f"relet.{module}")
+    for engine in ("sqlite", "postgres"):
+        import_module("relet.store.db.statements").load(engine)
     gc.freeze()
     asked = socket.socket(fileno=0)
     given, received = serve(asked)

@@ -31,6 +31,8 @@ from tests.upgrade.sources import RELEASES, sources_of
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("etcd")]
 
+*EARLIER, LAST = (schema for schema in RELEASES if schema > 21)
+
 ENQUEUE = """
 import sys, relet
 @relet.App(sys.argv[1]).task(name="greet")
@@ -83,8 +85,7 @@ def migrate_and_check(nodes: LocalCluster, old: Release, first_job: bytes) -> No
     assert rows(nodes.folder(3).replica, "select max(version) from relet_schema_version") == [newest("sqlite")]
 
 
-@pytest.mark.smoke
-@pytest.mark.parametrize("schema", [version for version in RELEASES if version > 21])
+@pytest.mark.parametrize("schema", [*EARLIER, pytest.param(LAST, marks=pytest.mark.smoke)])
 def test_nodes_start_on_the_folders_of_an_earlier_release(tmp_path: Path, schema: int):
     old = Release(schema, tmp_path)
     with closing(LocalCluster(tmp_path, print)) as nodes:
@@ -97,7 +98,6 @@ def test_nodes_start_on_the_folders_of_an_earlier_release(tmp_path: Path, schema
         migrate_and_check(nodes, old, first_job)
 
 
-@pytest.mark.smoke
 def test_cluster_can_be_upgraded_from_its_first_log_format_one_node_at_a_time(tmp_path: Path):
     old = Release(21, tmp_path)
 
