@@ -34,7 +34,6 @@ NEED_POSIX = (
     *("relet.supervise.", "relet.cli.processes.up", "relet.cli.demo.", "relet.store.cluster", "relet.cli.cluster"),
     *("relet.store.move.cluster", "relet.store.move.new_cluster"),
     *("relet.work.executors.fork_server_main", "relet.work.executors.fork_hazards"),
-    "relet.work.executors.fork_hazards",
     *("relet.work.executors.child_main", "relet.work.cleanup.process_state"),
 )
 """The beginnings of the names of the modules whose features are refused on Windows."""

@@ -2,11 +2,13 @@
 
 import os
 import shutil
+import sysconfig
 from typing import NoReturn
 
 import pytest
 
 IN_CI = bool(os.environ.get("CI"))
+IS_FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 
 # Debian installs servers here, and an ordinary user's PATH leaves these folders out.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/sbin")

@@ -4,18 +4,18 @@ import asyncio
 import os
 import subprocess
 import sys
-import sysconfig
 import threading
 from collections import Counter
 
 import pytest
 
 from relet import App
+from tests.support.programs import IS_FREE_THREADED
 from tests.support.waiting import WAIT_SECONDS
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not sysconfig.get_config_var("Py_GIL_DISABLED"), reason="needs free-threaded Python"),
+    pytest.mark.skipif(not IS_FREE_THREADED, reason="needs free-threaded Python"),
 ]
 
 PROGRAM = """

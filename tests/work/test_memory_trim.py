@@ -7,6 +7,7 @@ import pytest
 from relet.clock import SECOND, ManualClock
 from relet.job.outcome import Ended, Outcome
 from relet.work import memory_trim
+from tests.support.programs import IS_FREE_THREADED
 from tests.work.executors.test_fork_servers import run_python
 from tests.work.runs.test_runner import RunnerRig
 
@@ -50,6 +51,7 @@ with app.worker(slots=5, lock_dir="locks"):
 
 @pytest.mark.slow
 @pytest.mark.skipif(memory_trim.find_malloc_trim() is None, reason="only glibc keeps memory for each thread")
+@pytest.mark.skipif(IS_FREE_THREADED, reason="this build allocates objects with mimalloc, which Relet cannot trim")
 @pytest.mark.parametrize(("task", "is_control"), [("plain", False), ("awaited", False), ("plain", True)])
 def test_worker_shrinks_after_large_jobs(tmp_path: Path, task: str, is_control: bool) -> None:
     done = run_python(tmp_path, EXPORTS.format(task=task, is_control=is_control))

@@ -136,8 +136,9 @@ def test_shutdown_returns_waiting_and_interrupted_items_which_then_share_chunks_
         until(lambda: jobs[3].info().state is State.READY)
         worker.stop()
     doubler.release.set()
+    later = doubler.enqueue(4, 5)  # The returned items have had their wait, so they would start without these.
     with app.worker():
-        assert final_states([*jobs, *doubler.enqueue(4, 5)]) == ["succeeded"] * 6
+        assert final_states([*jobs, *later]) == ["succeeded"] * 6
 
     assert list(map(len, doubler.calls)) == [3, 3, 3]
 

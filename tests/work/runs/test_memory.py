@@ -12,6 +12,7 @@ import pytest
 
 from relet import App, Context, Retry, Snooze, current
 from relet.work.runs.run import Run
+from tests.support.programs import IS_FREE_THREADED
 from tests.support.sqlite import put_database
 from tests.support.waiting import until
 from tests.work import tasks
@@ -148,6 +149,7 @@ def comes_back(app: App, seen: Seen) -> Any:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(IS_FREE_THREADED, reason="this build frees an object only when the thread that made it runs again")
 @pytest.mark.parametrize(
     ("app", "declare"),
     [

@@ -7,6 +7,7 @@ import pytest
 from relet.clock import SECOND
 from relet.work.supervised.protocol import Phase
 from relet.work.system.lease_process import LeaseProcessConfig
+from tests.support.programs import IS_FREE_THREADED
 from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
@@ -34,6 +35,7 @@ def test_worker_keeps_its_lease_while_native_code_holds_the_gil(any_sandbox: San
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(IS_FREE_THREADED, reason="this build has no GIL to hold")
 def test_worker_loses_its_job_when_the_gil_is_held_for_longer_than_the_configured_limit(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
         workers.worker(*SHORT_LEASE_FLAGS, "--hold-lease", "3s").until(Phase.READY)
