@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 
+import celery
 import kombu
 import pytest
 
@@ -233,6 +234,7 @@ def test_quorum_queue_keeps_what_cannot_be_moved_however_often_the_move_is_repea
     assert [(each["moved"], sum(each["refused"].values())) for each in reports] == [(1, 1), *[(0, 1)] * 4]
 
 
+@pytest.mark.skipif(celery.VERSION < (5, 5), reason="older versions have no delay queues")
 @pytest.mark.parametrize("broker", ["rabbitmq"])
 def test_countdown_in_a_delay_queue_is_reported(switch):
     switch.variables["SETTINGS"] = json.dumps({

@@ -13,7 +13,13 @@ from kombu import Exchange, Queue, binding
 from relet.contrib.celery import Celery
 from tests.contrib.celery_adapter.routing_cases import BUS, CASES, NODE, send_to_relet, settings, to
 
-pytestmark = pytest.mark.system
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.skipif(
+        kombu.VERSION < (5, 5),
+        reason="this kombu also binds a queue with `bindings` to the default exchange, so RabbitMQ delivers tasks twice",
+    ),
+]
 
 CONFIGURATIONS = 20
 CALLS = 25
