@@ -176,6 +176,7 @@ $(MADE):
 # The complete install includes the runtime one, so `make demo` after `make test` installs nothing.
 # The source is compiled here, because with PYTHONDONTWRITEBYTECODE set every command would compile it again.
 # Of the test dependencies, only what the tests import is compiled, which is a small part.
+# Usage: $(call install,EXTRAS[,PIP_OPTIONS])
 define install
 	@echo "Installing relet$(1) into $(VENV)"
 	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -c constraints.txt -e ".$(1)"; \
