@@ -18,11 +18,11 @@
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
 #   make bench-everyday   only its tables of everyday and real work (12 min; needs Redis and RabbitMQ)   ARGS="--only real-work"
-#   make bench-ratios     the cost of Celery tasks, and of growth (10 min; needs redis-server)   ARGS="--rows get --rounds 5"
+#   make bench-ratios     the cost of Celery tasks, and of growth (15 min; needs redis-server)   ARGS="--rows get --rounds 5"
 #   make bench-commits    an application's commits on a slow disk (3 min; needs cc)   ARGS="--write" to update the manual
 #   make bench-faults     the same faults on Celery with Redis, RabbitMQ and Relet (12 min; needs both brokers)   ARGS="--faults kill"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
-#   make bench-page    one run of all benchmarks in the manual, which it updates (up to an hour; needs Redis, RabbitMQ, etcd and node)
+#   make bench-page    one run of all benchmarks in the manual, which it updates (about an hour; needs Redis, RabbitMQ, etcd and node)
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
 
 SHELL     := /bin/bash
