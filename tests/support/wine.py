@@ -20,6 +20,16 @@ DISABLED_LIBRARIES = "mscoree,mshtml,winedbg.exe,wbemprox="
 """The parts of Wine that would ask to download something, wait for a debugger, or crash in `platform.uname()`."""
 
 
+def wine_command() -> list[str]:
+    """Return the command that starts Wine, without address randomization unless a container forbids that.
+
+    Debian's Wine does not reserve the fixed addresses of Windows, so a program cannot start if its heap lands on one.
+    """
+    fixed_addresses = ["setarch", "--addr-no-randomize"]
+    allowed = shutil.which("setarch") and subprocess.call([*fixed_addresses, "true"], stderr=subprocess.DEVNULL) == 0
+    return [*(fixed_addresses if allowed else []), require_program("wine")]
+
+
 class Program:
     """A running Windows program. Its output goes through a pipe, because Python under Wine cannot write to a file."""
 
@@ -58,7 +68,7 @@ class Windows:
 
     def __init__(self, prefix: Path) -> None:
         self.drive_c = prefix / "drive_c"
-        self._wine = require_program("wine")
+        self._wine = wine_command()
         self._python = str(Path(require_program("windows-python.exe")).resolve())
         self._programs: list[Program] = []
         self.variables = {
@@ -73,13 +83,18 @@ class Windows:
 
     def start(self, folder: Path, *arguments: str, **variables: str) -> Program:
         """Start `python.exe` with these arguments."""
-        self._programs.append(Program([self._wine, self._python, *arguments], folder, self.variables | variables))
+        self._programs.append(Program([*self._wine, self._python, *arguments], folder, self.variables | variables))
         return self._programs[-1]
 
     def configure(self, *command: str) -> None:
         """Run one of Wine's own tools. It gets no pipe, because the services that it starts would keep that open."""
-        null = subprocess.DEVNULL
-        subprocess.run([self._wine, *command], env=self.variables, stdin=null, stdout=null, stderr=null, check=True)
+        variables = self.variables | {"WINEDEBUG": "fixme-all"}  # Unlike "-all", this prints Wine's errors.
+        with tempfile.TemporaryFile("w+", errors="replace") as output:
+            status = subprocess.call(
+                [*self._wine, *command], env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+            )
+            output.seek(0)
+            assert status == 0, f"wine {' '.join(command)} exited with {status}:\n{output.read()}"
 
     def kill_programs(self) -> None:
         while self._programs:
