@@ -24,8 +24,8 @@ class State(StrEnum):
     A "waiting" job is held back by jobs that must finish first, or by a rate or concurrency limit. A "scheduled" job
     waits for its start time, and a "ready" job only for a free worker. A "dead" job has failed permanently.
 
-    A job is in exactly one state at a time. It has a row in the database's table for that state, and "succeeded" and
-    "cancelled" share the table `finished`.
+    A job is in exactly one state at a time. The database has a table for each state, except that "succeeded" and
+    "cancelled" share the table `finished`. The job has a row in the table of its current state.
     """
 
     WAITING = "waiting"
