@@ -19,6 +19,7 @@ RELEASES = {
     38: "bab6b5c0",
     43: "9e93aaeb",
     47: "c275b2a6",
+    49: "d0c54438",
 }
 """The released commits, by the version of their schema."""
 
