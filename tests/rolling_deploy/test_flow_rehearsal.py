@@ -64,6 +64,15 @@ def ship(order_id: int) -> str:
     return f"parcel-{order_id}"
 """
 
+HOOK = """
+@app.around_run(order)
+def hold_after_claim():
+    while os.path.exists(f"hold-{os.getpid()}"):
+        open(f"holding-{os.getpid()}", "w").close()
+        time.sleep(0.05)
+    yield
+"""
+
 
 def orders_in_guide() -> list[str]:
     """Return the source of each version of the flow `order` that the guide prints."""
@@ -83,7 +92,7 @@ class Shop:
         self._approved = 0
 
     def install(self, flow: str) -> None:
-        (self.deployment.folder / "shop.py").write_text(f"{TASKS}\n{flow}")
+        (self.deployment.folder / "shop.py").write_text(f"{TASKS}\n{flow}\n{HOOK}")
 
     def relet(self, *argv: str) -> tuple[int, str]:
         status = self.deployment.start(CURRENT, "command", "-B", "-m", "relet", *argv).wait(120)
@@ -127,6 +136,14 @@ class Shop:
         until((self.deployment.folder / f"hanging-{worker.pid}").exists, 120)
         worker.kill()
 
+    def kill_after_claim(self, *workers) -> None:
+        """Kill these workers when each holds a new order whose code it has not called yet."""
+        for worker in workers:
+            (self.deployment.folder / f"hold-{worker.pid}").touch()
+            until((self.deployment.folder / f"holding-{worker.pid}").exists, 120)
+        for worker in workers:
+            worker.kill()
+
     def finish_orders(self) -> None:
         for job in self.approve():
             assert job.result(120).startswith("parcel")
@@ -150,7 +167,7 @@ def shop(tmp_path, migrated_pg_url):
 
 
 def test_each_order_is_paid_once_through_deploys_kills_and_a_rollback(shop):
-    first, second = orders_in_guide()
+    first, second, retired = orders_in_guide()
     last_release = sources_of(RELEASES[47])
     worker = shop.deployment.worker
     shop.install(first)
@@ -184,17 +201,28 @@ def test_each_order_is_paid_once_through_deploys_kills_and_a_rollback(shop):
         shop.finish_orders()
         assert "none before version 2" in shop.check()[1]
 
-        shop.install(second.replace("flow.version >= 2", "True"))
+        shop.install(retired)
         assert shop.check()[0] == 0
-        shop.wait_for_new_payments(worker(CURRENT, "retired"))
+        old = [worker(sources_of(RELEASES[49]), "retired-release"), worker(CURRENT, "retired")]
+        shop.wait_for_new_payments(*old)
         stop(new)
+
+        orders_before = len(shop.jobs)
+        shop.install(retired.replace("version=2", "version=3"))
+        assert shop.check()[0] == 0
+        new = worker(CURRENT, "third")
+        shop.wait_for_new_payments(*old, new)
+        shop.kill_after_claim(*old)
+        shop.wait_for_new_payments(new, worker(CURRENT, "third-again"))
+        shop.kill_during_payment(new)
     shop.finish_orders()
     assert shop.payments() == Counter(range(len(shop.jobs)))
+    assert {shop.app.flows.show(job.id).flow.version for job in shop.jobs[orders_before:]} == {2, 3}
 
 
 def test_guard_by_time_pays_twice_in_the_same_deploy(shop):
     """This is the control, which shows that the rehearsal can notice a second payment."""
-    first, second = orders_in_guide()
+    first, second, _ = orders_in_guide()
     shop.install(first)
     old = shop.deployment.worker(CURRENT, "old")
     with shop.taking_orders():

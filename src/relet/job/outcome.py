@@ -147,6 +147,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """True if the task has declared this failure as a normal result, so that its dead letter is resolved at once."""
     is_committed: bool = False
     """True if an atomic task has committed this result. Such a success overrides any request to stop."""
+    began_no_step: bool = False
+    """True if a flow, or a hook around it, has raised before this run began any step."""
 
 
 class Concluded(Verdict):

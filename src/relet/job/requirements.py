@@ -125,6 +125,11 @@ def version_in(needs: Iterable[str]) -> int:
     return max((int(need.rpartition(":")[2]) for need in needs if need.startswith(VERSION_PREFIX)), default=1)
 
 
+def version_offered(task: str, offers: Iterable[str]) -> int:
+    """Return the version of the task on a worker with these offers."""
+    return version_in(offer for offer in offers if offer.rpartition(":")[0] == VERSION_PREFIX + task)
+
+
 def without_version(needs: Iterable[str]) -> list[str]:
     """Return a job's other requirements."""
     return [need for need in needs if not need.startswith(VERSION_PREFIX)]

@@ -196,6 +196,8 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     """True if the job's dead letter is stored as resolved, and so raises no alert."""
     log_context: Context | None = None
     """The application's context variables, in which a failure is logged. They are not stored."""
+    flow_version: int | None = None
+    """For a flow, the version of the code that may have begun a step in this run, or 0 if the run began none."""
 
     @property
     def is_failure(self) -> bool:

@@ -1,8 +1,10 @@
 """Test that a flow keeps the version of the code that began it, and that older code leaves it alone."""
 
+import asyncio
+
 import pytest
 
-from relet import App, AsyncFlow, Cancel, Flow, Reject
+from relet import App, AsyncFlow, Cancel, Flow, Reject, Snooze
 from relet.errors import DefinitionError
 from relet.testing import Harness
 from relet.testing.harness import LEASE_US
@@ -103,6 +105,112 @@ def test_worker_that_dies_before_the_flow_begins_leaves_the_current_version(shop
     job = order.enqueue()
     shop.t.crash(order, at="claim")
     assert shop.finish(job) == 2
+
+
+def forget_workers(bed):
+    bed.rows("delete from relet.session where ended_at is not null")
+
+
+def store_as_earlier_release(bed):
+    bed.rows("update relet.attempt set flow_version = null")
+
+
+@pytest.mark.parametrize("later", [2, 3])
+@pytest.mark.parametrize("meanwhile", [forget_workers, store_as_earlier_release])
+def test_kill_after_the_claim_does_not_bring_back_version_1(app, bed, shop, meanwhile, later):
+    order = shop.deploy(2)
+    job = order.enqueue()
+    shop.t.crash(order, at="claim")
+    shop.deploy(later)
+    meanwhile(bed)
+    assert list(check(app)) == []
+    assert shop.finish(job) == later
+
+
+@pytest.mark.parametrize("first", [1, 2])
+@pytest.mark.parametrize("where", ["flow", "hook"])
+@pytest.mark.parametrize("by_earlier_release", [False, True])
+def test_flow_that_failed_before_its_first_step_gets_current_version(app, bed, shop, first, where, by_earlier_release):
+    errors = [Reject("no tenant")] if where == "hook" else []
+
+    @app.around_run
+    def hook():
+        if errors:
+            raise errors.pop()
+        yield
+
+    def broken(flow: Flow) -> int:
+        raise KeyError("CHF")
+
+    job = shop.begin(first, broken)
+    shop.deploy(3)
+    forget_workers(bed)
+    if by_earlier_release:
+        store_as_earlier_release(bed)
+    job.retry()
+    assert shop.finish(job) == 3
+
+
+def test_flow_that_snoozed_before_its_first_step_gets_current_version(shop):
+    def early(flow: Flow) -> int:
+        raise Snooze("1h")
+
+    job = shop.begin(1, early)
+    shop.deploy(2)
+    assert shop.finish(job) == 2
+
+
+def test_flow_that_raised_beside_an_unrecorded_step_keeps_its_version(app, bed, shop):
+    async def broken(flow: AsyncFlow) -> int:
+        paying = asyncio.Event()
+
+        async def pay1() -> None:
+            paying.set()
+            await asyncio.Event().wait()
+
+        async def fail() -> None:
+            await paying.wait()
+            raise KeyError("CHF")
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(flow.step(pay1))
+            group.create_task(fail())
+
+    job = shop.begin(1, broken)
+    bed.rows("delete from relet.step")  # A real worker shows a step only once it has run for a while.
+    bed.rows("delete from relet.flow")
+    shop.deploy(2)
+    assert [flow.version for flow in check(app)] == [1]
+    job.retry()
+    assert shop.finish(job) == 1
+
+
+@pytest.mark.parametrize("state", ["ready", "scheduled", "running"])
+def test_check_counts_flow_that_version_1_may_have_begun_without_a_record(app, t, shop, state):
+    order = shop.deploy(1)
+    job = order.enqueue()
+    if state == "running":
+        t._claim_next(t._new_worker(LEASE_US), order)
+    else:
+        t.crash(order, at="claim")
+    if state == "scheduled":
+        t._store.snooze(job.id.bytes, t._store.now() + LEASE_US)
+    order.enqueue()
+    shop.deploy(2)
+    assert job.state == state
+    assert [(flow.job_id, flow.version, flow.ok) for flow in check(app)] == [(job.id.bytes, 1, True)]
+
+
+def test_retry_from_the_first_step_keeps_the_version(app, bed, shop):
+    def broken(flow: Flow) -> int:
+        flow.step(list, name="pay1")
+        raise KeyError("CHF")
+
+    job = shop.begin(1, broken)
+    store_as_earlier_release(bed)
+    shop.deploy(2)
+    app.dead.retry_from(job.id, "pay1")
+    assert shop.finish(job) == 1
 
 
 def test_older_code_leaves_flow_waiting_without_limit_or_attempts(app, t, shop):

@@ -21,6 +21,7 @@ from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in, run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.flows.versions import record_versions_of_lost_runs
 from relet.store.jobs.fingerprints import write_fingerprints
 from relet.store.jobs.holds import mark_held
 from relet.store.jobs.reorder import postpone_until
@@ -249,6 +250,8 @@ def _end_session(
     _move_claims(tx, left_out, _NO_SESSION)
     flags = {job.job_id: job.flags for job in jobs.values()}
     tx.run("reclaim_attempts", session_id=session_id, ended=ended.value, cause=cause)
+    if jobs:
+        record_versions_of_lost_runs(tx, session_id)
     cancelled = [job_id for (job_id,) in tx.all("reclaim_cancelled", session_id=session_id)]
     postponed = (
         _record_suspects(tx, session_id, [job for job in jobs.values() if job.job_id not in cancelled]) if died else {}

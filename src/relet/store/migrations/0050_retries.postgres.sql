@@ -1,2 +1,13 @@
--- Lets a limited role enqueue again. A database's default privileges may not include this grant.
+-- Stores the facts that retries and deploys rely on, and lists dead letters by their failure. Older workers do not read this.
+
+lock table relet.flow, relet.attempt, relet.dead, relet.bulk_item in access exclusive mode;
+
+alter table relet.flow add column revived_from text;
+alter table relet.attempt add column flow_version integer;
+alter table relet.bulk_item add column sort_id uuid;
+
+create index dead_latest on relet.dead (failed_at, job_id);
+create index bulk_item_order on relet.bulk_item (action_id, outcome, coalesce(sort_id, job_id));
+
+-- Every enqueue calls this function, and a database's default privileges may not include this grant.
 grant execute on function relet.begins_to_hold to public;

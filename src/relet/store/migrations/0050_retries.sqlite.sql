@@ -1,1 +1,8 @@
--- This step changes only PostgreSQL.
+-- Stores the facts that retries and deploys rely on, and lists dead letters by their failure. Older workers do not read this.
+
+alter table relet.flow add column revived_from text;
+alter table relet.attempt add column flow_version integer;
+alter table relet.bulk_item add column sort_id blob;
+
+create index relet_dead_latest on relet.dead (failed_at, job_id);
+create index relet_bulk_item_order on relet.bulk_item (action_id, outcome, coalesce(sort_id, job_id));

@@ -227,6 +227,8 @@ create table relet.dead (
 create index dead_failed on relet.dead (failed_at) where resolved = 0;
 -- Lets retention find the old resolved dead letters without reading all the others.
 create index dead_resolved on relet.dead (resolved_at) where resolved = 1;
+-- Lists the dead letters, the latest failure first.
+create index dead_latest on relet.dead (failed_at, job_id);
 
 -- The default partitions hold jobs whose day has no partition, and jobs that are still needed when their day is
 -- dropped.
@@ -365,6 +367,7 @@ create table relet.attempt (
     error text not null,
     stack text not null,
     ready_at bigint,
+    flow_version integer,               -- The version that may have begun a step in this run: 0 for none, null if unknown.
     primary key (job_id, epoch)
 );
 -- Finds the attempts that ended while the clock was ahead, in order to correct the due times of their retries.
@@ -562,7 +565,8 @@ create table relet.flow (
     round_epoch integer,                -- The number of claims before the current round.
     reset_round integer,                -- The latest round in which a retry has reset steps.
     percent double precision,           -- With `message`, the progress when the flow last left its worker.
-    message text
+    message text,
+    revived_from text                   -- The label of the step from which it was retried when it was last dead.
 );
 
 -- A record of a flow: a step, a sleep, a wait or a child job. Rows in round 0 are cursors, which carry `event_position`
@@ -1371,9 +1375,12 @@ create table relet.bulk_item (
     outcome text collate "C" not null,
     was text not null,
     why text not null,
+    sort_id uuid,                       -- The job's place in the order of enqueues. Null means `job_id`.
     primary key (action_id, job_id)
 );
 create index bulk_item_outcome on relet.bulk_item (action_id, outcome, job_id);
+-- Lets an action change its jobs in the order of their enqueues.
+create index bulk_item_order on relet.bulk_item (action_id, outcome, coalesce(sort_id, job_id));
 
 -- The history of a failure cause, which outlives its dead letters.
 create table relet.cause (
@@ -2385,3 +2392,4 @@ grant execute on function relet.others_notify, relet.wake, relet.hold_notificati
     relet.check_limits, relet.enqueue_single to public;
 grant execute on function relet.hash_names, relet.ring_for, relet.wake_for, relet.serves, relet.is_sure,
     relet.enqueue_single_once to public;
+grant execute on function relet.begins_to_hold to public;

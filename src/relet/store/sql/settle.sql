@@ -19,8 +19,8 @@ for update;
 -- name: settle_attempt
 -- Record in the job's history how this claim ended. A success is not recorded here, because it has its row in
 -- `finished`.
-insert into relet.attempt (job_id, epoch, session_id, ready_at, started_at, ended_at, outcome, error, stack)
-select r.job_id, r.epoch, r.session_id, r.ready_at, r.claimed_at, relet.now_us(), :ended, :error, :stack
+insert into relet.attempt (job_id, epoch, session_id, ready_at, started_at, ended_at, outcome, error, stack, flow_version)
+select r.job_id, r.epoch, r.session_id, r.ready_at, r.claimed_at, relet.now_us(), :ended, :error, :stack, :flow_version
 from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;
 
 -- name: settle_finished

@@ -193,6 +193,8 @@ create table relet_dead (
 create index relet_dead_failed on relet_dead (failed_at) where resolved = 0;
 -- Lets retention find the old resolved dead letters without reading all the others.
 create index relet_dead_resolved on relet_dead (resolved_at) where resolved = 1;
+-- Lists the dead letters, the latest failure first.
+create index relet_dead_latest on relet_dead (failed_at, job_id);
 
 
 -- ---------------------------------------------------------------------------------------------------------------------
@@ -309,6 +311,7 @@ create table relet_attempt (
     error text not null,
     stack text not null,
     ready_at integer,
+    flow_version integer,               -- The version that may have begun a step in this run: 0 for none, null if unknown.
     primary key (job_id, epoch)
 ) without rowid, strict;
 -- Finds the attempts that ended while the clock was ahead, in order to correct the due times of their retries.
@@ -504,7 +507,8 @@ create table relet_flow (
     round_epoch integer,                -- The number of claims before the current round.
     reset_round integer,                -- The latest round in which a retry has reset steps.
     percent real,                       -- With `message`, the progress when the flow last left its worker.
-    message text
+    message text,
+    revived_from text                   -- The label of the step from which it was retried when it was last dead.
 ) without rowid, strict;
 
 -- A record of a flow: a step, a sleep, a wait or a child job. Rows in round 0 are cursors, which carry `event_position`
@@ -1089,9 +1093,12 @@ create table relet_bulk_item (
     outcome text not null,
     was text not null,
     why text not null,
+    sort_id blob,                       -- The job's place in the order of enqueues. Null means `job_id`.
     primary key (action_id, job_id)
 ) without rowid, strict;
 create index relet_bulk_item_outcome on relet_bulk_item (action_id, outcome, job_id);
+-- Lets an action change its jobs in the order of their enqueues.
+create index relet_bulk_item_order on relet_bulk_item (action_id, outcome, coalesce(sort_id, job_id));
 
 -- The history of a failure cause, which outlives its dead letters.
 create table relet_cause (

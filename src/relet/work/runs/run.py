@@ -91,6 +91,8 @@ class Run(RunContextBackend):
     """True once the function has ended and the task's own transaction is being committed or rolled back."""
     atomic_outcome: Outcome | None = None
     """The success of an atomic task, from the moment at which its commit is confirmed."""
+    has_begun_step = False
+    """True once a flow has begun a step in this run."""
     _completed_args: str | None = None
     _lacked_fields: Sequence[str] | None = None
     """The fields of the job that this code would drop, once a job with another fingerprint has been compared."""
@@ -330,6 +332,12 @@ class Run(RunContextBackend):
 
     def raised(self, error: BaseException) -> Outcome:
         """Return the outcome of a run whose function, or a hook around it, raised `error`."""
+        outcome = self._error_outcome(error)
+        if self.registered.spec.flow and not self.has_begun_step:
+            return replace(outcome, began_no_step=True)
+        return outcome
+
+    def _error_outcome(self, error: BaseException) -> Outcome:
         if self.stop is not None:
             return self._stop_outcome(self.stop)
         if self.atomic_outcome is not None:
@@ -440,6 +448,9 @@ class Run(RunContextBackend):
             default_policy = Policy(Retry(max=policy.attempts_for(outcome)), max_crashes=policy.max_crashes)
             message = f"{outcome.error} (the back-off function raised {describe(error)}, so the default delay is used)"
             decided = settle(self.claim, replace(outcome, error=message), default_policy, rng, self.ran)
+        if self.registered.spec.flow:
+            may_have_begun = outcome.started and not outcome.began_no_step
+            decided = replace(decided, flow_version=self.registered.spec.version if may_have_begun else 0)
         return replace(decided, keeps_place=True) if self.has_paused else decided
 
     @property
