@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import sys
+from contextlib import nullcontext
 from dataclasses import dataclass
 from importlib.machinery import ModuleSpec
 from importlib.util import module_from_spec
@@ -216,6 +217,43 @@ def test_dead_flow_can_be_retried_from_a_given_step_via_python_cli_http_and_dash
     site.post(f"{PAGES}/do/dead.retry-from", data=hidden_fields(confirmation, "dead.retry-from"))
     work_off(app)
     assert [job.state for job in jobs] == ["succeeded"] * 4
+
+
+@pytest.mark.parametrize("interface", ["python", "command", "http", "page"])
+def test_repeated_retry_from_a_step_needs_again(app, cli, site, interface):
+    quotes = []
+
+    @app.task(name="sell", retry=1)
+    def sell(flow: Flow) -> None:
+        flow.step(lambda: quotes.append(100), name="quote")
+        assert len(quotes) > 1
+        flow.wait_for("shipped")
+
+    def retry(*, again):
+        if interface == "python":
+            with nullcontext() if again else pytest.raises(Refused, match="again=True"):
+                app.dead.retry_from(job.id, "quote", again=again)
+        elif interface == "command":
+            cli("dead", "retry", job.id, "--from", "quote", *["--again"] * again, status=0 if again else 4)
+        elif interface == "http":
+            response = site.post(f"/api/v1/dead/{job.id}/retry-from", json={"step": "quote", "again": again})
+            assert response.status_code == (200 if again else 409)
+        else:
+            page = site.get(f"{PAGES}/jobs/{job.id}").text
+            assert 'name="again"' in page
+            form = hidden_fields(page, "dead.retry-from") | {"step": "quote"} | ({"again": "true"} if again else {})
+            confirmation = site.post(f"{PAGES}/do/dead.retry-from", data=form).text
+            answer = site.post(f"{PAGES}/do/dead.retry-from", data=hidden_fields(confirmation, "dead.retry-from"))
+            assert ("has already been retried" in answer.text) != again
+        work_off(app)
+
+    job = started(app, "sell")
+    app.dead.retry_from(job.id, "quote")
+    work_off(app)
+    retry(again=False)
+    assert len(quotes) == 2
+    retry(again=True)
+    assert len(quotes) == 3
 
 
 def test_cancelling_a_flow_changes_its_step_from_retrying_to_stopped(app):

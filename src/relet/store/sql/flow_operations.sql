@@ -19,6 +19,13 @@ set generation = relet.step.generation + excluded.generation, started_at = exclu
 -- name: flow_mark_reset
 update relet.flow set reset_round = round where job_id = :job_id;
 
+-- name: flow_mark_revived
+-- Record the step from which a dead flow is being retried, or null for a plain retry.
+update relet.flow set revived_from = :label where job_id = :job_id;
+
+-- name: flow_was_revived_from
+select 1 from relet.flow f where f.job_id = :job_id and f.revived_from = :label;
+
 -- name: flow_restart_log
 -- Log who retried a waiting flow, as `retry_log` does for a dead one.
 insert into relet.log_line (job_id, epoch, n, at, level, message, fields)
