@@ -245,6 +245,8 @@ def test_repeated_retry_from_a_step_needs_again(app, cli, site, interface):
             confirmation = site.post(f"{PAGES}/do/dead.retry-from", data=form).text
             answer = site.post(f"{PAGES}/do/dead.retry-from", data=hidden_fields(confirmation, "dead.retry-from"))
             assert ("has already been retried" in answer.text) != again
+        with app._shared_store.use() as store:
+            store.promote(1)
         work_off(app)
 
     job = started(app, "sell")

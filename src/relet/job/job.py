@@ -292,6 +292,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """For a unique job, when the call that gave it its arguments was written to an outbox."""
     merged_at: int | None = None
     """The time of the last enqueue that has given this job new arguments, unless it came through an outbox."""
+    sort_id: str | None = None
+    """For a flow's child, an ordinary id from the time of its enqueue, in hexadecimal. See `sort_id_of`."""
 
     @property
     def is_adapted(self) -> bool:
@@ -520,6 +522,16 @@ def options_of(text: str | None) -> Options:
         return decode_options(text)
     except msgspec.MsgspecError:
         return _DEFAULT
+
+
+def sort_id_of(job_id: bytes, options: str | None) -> bytes:
+    """Return the key that sorts jobs in the order of their enqueues. `options` are the job's stored options.
+
+    That is the job's id, except for a flow's child, whose id is a hash. `created_at` would not do, because the jobs of
+    one call can share it, or be written in another order.
+    """
+    sort_id = options_of(options).sort_id
+    return job_id if sort_id is None else bytes.fromhex(sort_id)
 
 
 # ── Priorities ────────────────────────────────────────────────────────────────────────────────────────────────────────

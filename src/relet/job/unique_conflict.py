@@ -197,6 +197,7 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         original_expires_us=new_options.original_expires_us or new_options.expires_us,
         original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
+        sort_id=holder_options.sort_id,
         merged_reruns=merged_reruns,
         events_since_at=holder_options.events_since_at,
         merged_at=None if new_options.outbox_at else min(holder.now, new_options.merged_at or time_of_id(job.id)),

@@ -282,8 +282,7 @@ def _copy_id(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> bytes:
     """Return the id for the copy that a bulk action makes of this job.
 
     The copy got a temporary id when the jobs were selected, newest job first. Those ids are in reverse order, so each
-    is replaced with a new id here. Ids must increase in enqueue order, because limits, tenant fairness and bulk actions
-    all sort jobs by id.
+    is replaced with a new id here. A copy has no `Options.sort_id`, so its id alone keeps it in order.
     """
     if snapshot.provisional:
         snapshot = run.undo_data[row.id] = replace(snapshot, copy_id=run.ids.job(), provisional=False)

@@ -162,6 +162,7 @@ READ_MEMBERS = {
     "schedule_row": (2, _DEFINITION),
     "delivery_rows": (7, _DETAILS),
     "bulk_items": (2, _BACKUP),
+    "bulk_items_next": (2, _BACKUP),
 }
 """Tells which query results need decrypting because they contain JSON with encrypted fields.
 

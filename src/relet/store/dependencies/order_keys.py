@@ -16,7 +16,7 @@ from itertools import accumulate
 import msgspec
 
 from relet.errors import Contended
-from relet.job.job import NewJob, options_of
+from relet.job.job import NewJob, options_of, sort_id_of
 from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.limits.keyed_limits import make_ready
 
@@ -35,8 +35,8 @@ These jobs are locked, and still in the state `waiting`. Pass them to `release_j
 still have to wait for its due time, for a concurrency or rate limit, or for other tenants' jobs.
 """
 
-_Age = tuple[int, bytes]
-"""A job's enqueue time and id, which sort jobs from the oldest to the newest."""
+_Age = tuple[int, bytes, bytes]
+"""A job's enqueue time, sort id and id, which sort jobs from the oldest to the newest."""
 
 
 def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
@@ -109,17 +109,21 @@ def restore(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[list[bytes]]:
     jumps: list[dict[str, bytes | str]] = []
     for key, restored in sorted(lines.items()):
         waiting = yield SqlStep("order_ages", [{"key": key}], fetch=True)
-        ages = yield SqlStep("order_age", [{"job_id": job_id} for job_id in restored], fetch=True)
-        created_at = {job_id: at for at, job_id in ages}
-        front = _merged_front([tuple(row) for row in waiting], [(created_at[job_id], job_id) for job_id in restored])
-        ahead += [job_id for job_id in front if job_id in created_at]
+        rows = yield SqlStep("order_age", [{"job_id": job_id} for job_id in restored], fetch=True)
+        ages = {job_id: _age(at, job_id, options) for at, job_id, options in rows}
+        front = _merged_front([_age(*row) for row in waiting], [ages[job_id] for job_id in restored])
+        ahead += [job_id for job_id in front if job_id in ages]
         # Positions have no gaps, so the jobs before a restored job move forward too, unless they have left the line.
-        others = [{"job_id": job_id} for job_id in sorted(front) if job_id not in created_at]
+        others = [{"job_id": job_id} for job_id in sorted(front) if job_id not in ages]
         in_line = {job_id for (job_id,) in (yield SqlStep("order_lock_in_line", others, fetch=True))} | set(restored)
         jumps += [{"job_id": job_id, "key": key} for job_id in reversed(front) if job_id in in_line]
     yield from join(jobs)
     yield SqlStep("order_jump", jumps)
     return ahead
+
+
+def _age(created_at: int, job_id: bytes, options: str | None) -> _Age:
+    return created_at, sort_id_of(job_id, options), job_id
 
 
 def _merged_front(waiting: Sequence[_Age], restored: Sequence[_Age]) -> list[bytes]:
@@ -134,7 +138,7 @@ def _merged_front(waiting: Sequence[_Age], restored: Sequence[_Age]) -> list[byt
             break
         front += [*waiting[passed:position], job]
         passed = position
-    return [job_id for _, job_id in front]
+    return [job_id for *_, job_id in front]
 
 
 def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:

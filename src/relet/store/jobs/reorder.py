@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from relet.errors import Contended
-from relet.job.job import Flag, TimeLimits
+from relet.job.job import Flag, TimeLimits, sort_id_of
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, SqlScript, SqlStep, Tx, now_in, run_script
@@ -62,8 +62,9 @@ class ReorderMethods(StoreMethods):
         with self._db.write() as tx:
             jobs, states = lock_pending_jobs(tx, priorities)
             rows = [{"job_id": job.job_id, "priority": priorities[job.job_id]} for job in jobs]
-            changed = {job_id for (job_id,) in tx.each("reorder_job", rows)}
-            run_script(tx, _change_ranks([job for job in jobs if job.job_id in changed], priorities))
+            sort_ids = {job_id: sort_id_of(job_id, options) for job_id, options in tx.each("reorder_job", rows)}
+            changed = sorted((job for job in jobs if job.job_id in sort_ids), key=lambda job: sort_ids[job.job_id])
+            run_script(tx, _change_ranks(changed, priorities))
             return states
 
     def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
@@ -100,7 +101,7 @@ def job_params(job_ids: Iterable[bytes]) -> list[Params]:
 
 
 def lock_pending_jobs(tx: Tx, job_ids: Iterable[bytes]) -> tuple[list[PendingJob], dict[bytes, State | None]]:
-    """Lock the jobs that are waiting, scheduled or ready. Return them, oldest first, and the state of every given job.
+    """Lock the jobs that are waiting, scheduled or ready. Return them, sorted by id, and the state of every given job.
 
     The state is None if the job does not exist.
     """

@@ -57,6 +57,8 @@ class BulkItem(NamedTuple):
     """
     was: str
     why: str = ""
+    sort_id: bytes | None = None
+    """The job's key in the order of enqueues, by default its id. Only the first write of an item stores it."""
 
 
 class JobTies(NamedTuple):

@@ -39,13 +39,18 @@ where id = :id and state = :former;
 
 -- name: bulk_item_put
 -- Record a job of a bulk action. A job can be found twice if it changed its state during the selection.
-insert into relet.bulk_item (action_id, job_id, outcome, was, why) values (:id, :job_id, :outcome, :was, :why)
+insert into relet.bulk_item (action_id, job_id, outcome, was, why, sort_id) values (:id, :job_id, :outcome, :was, :why, :sort_id)
 on conflict (action_id, job_id) do update set outcome = excluded.outcome, was = excluded.was, why = excluded.why;
 
 -- name: bulk_items
--- Return a page of a bulk action's items with one outcome, oldest job first (index bulk_item_outcome).
+-- Return a page of a bulk action's items with one outcome, by job id (index bulk_item_outcome).
 select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
 where i.action_id = :id and i.outcome = :outcome and i.job_id > :past order by i.job_id limit :limit;
+
+-- name: bulk_items_next
+-- Return a bulk action's first items with one outcome, in the order of their enqueues (index bulk_item_order).
+select i.job_id, i.outcome, i.was, i.why, i.sort_id from relet.bulk_item i
+where i.action_id = :id and i.outcome = :outcome order by coalesce(i.sort_id, i.job_id) limit :limit;
 
 -- name: bulk_items_waiting
 -- Find the newest pending item before `:before` whose job is in `waiting`. Return the waiting jobs among the page of

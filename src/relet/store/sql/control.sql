@@ -165,7 +165,7 @@ where name = :queue and (paused_at is not null or closed_at is not null);
 
 -- name: reorder_job
 -- Change a job's priority. No row is changed if it already has this priority, and the job then keeps its position.
-update relet.job set priority = :priority where id = :job_id and priority <> :priority returning id;
+update relet.job set priority = :priority where id = :job_id and priority <> :priority returning id, options;
 
 -- name: reorder_scheduled
 update relet.scheduled set rank = :rank where job_id = :job_id;

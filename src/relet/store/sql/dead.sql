@@ -23,10 +23,11 @@ where d.job_id = :job_id;
 
 -- name: retry_waiting
 -- Do the same as `retry_ready` for a job with limits, which goes to `waiting` and must pass its limits again. A run
--- of a schedule goes there too, and is compared with the other runs.
+-- of a schedule goes there too, and is compared with the other runs. It counts as having arrived `:n` microseconds later,
+-- which keeps the jobs of one retry in order.
 insert into relet.waiting (job_id, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                            edges, told, since)
-select j.id, j.queue, -j.priority, j.task, j.needs, :flags, d.epoch, 0, 0, 0, 0, 0, 1, relet.now_us()
+select j.id, j.queue, -j.priority, j.task, j.needs, :flags, d.epoch, 0, 0, 0, 0, 0, 1, relet.now_us() + :n
 from relet.dead d join relet.job j on j.id = d.job_id
 where d.job_id = :job_id;
 

@@ -29,12 +29,12 @@ set order_key = :key, order_place = coalesce((select min(o.order_place) from rel
 where job_id = :job_id;
 
 -- name: order_ages
--- Return the enqueue time and id of the jobs that wait behind the head of an order key, in their order.
-select j.created_at, j.id from relet.waiting w lookup join relet.job j on j.id = w.job_id
+-- Return the enqueue time, id and options of the jobs that wait behind the head of an order key, in their order.
+select j.created_at, j.id, j.options from relet.waiting w lookup join relet.job j on j.id = w.job_id
 where w.order_key = :key order by w.order_place;
 
 -- name: order_age
-select j.created_at, j.id from relet.job j where j.id = :job_id;
+select j.created_at, j.id, j.options from relet.job j where j.id = :job_id;
 
 -- name: order_lock_in_line
 -- Lock a job if it still waits for its order key. The caller must not have locked an order key.

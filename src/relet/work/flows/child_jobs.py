@@ -97,7 +97,7 @@ def _without_refusal(row: StepRow) -> StepRow:
 
 async def _write_children(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> None:
     batch = NewBatch(app.ids.job(), f"{flow.run.claim.task}: {rows[0].name}")
-    jobs = [_as_child(job, batch, flow.run.claim.job_id) for job in build_jobs(calls, await child_ids(flow, rows))]
+    jobs = [_as_child(job, batch, flow.run.claim.job_id) for job in await _build_children(flow, rows, calls)]
     if flow.run.registered.spec.flow == "undo":
         jobs = [_without_order_key(job, flow.run.options.order) for job in jobs]
     _refuse_same_key(jobs)
@@ -110,7 +110,7 @@ async def _write_children(flow: Recorder, app: App, rows: Sequence[StepRow], cal
 
 
 async def _write_started(flow: Recorder, row: StepRow, call: Call[Any]) -> None:
-    (job,) = build_jobs([call], await child_ids(flow, [row]))
+    (job,) = await _build_children(flow, [row], [call])
     _refuse_own_unique_key(job, flow)
     if job.options.unique is not None:  # Its id does not have the time of this call.
         job = replace(job, options=replace(job.options, merged_at=flow.journal.now()))
@@ -205,8 +205,8 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
 
 
 # ── The ids of child jobs ─────────────────────────────────────────────────────────────────────────────────────────────
-async def child_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
-    """Return an unused job id for each of these steps, derived from the flow and the step.
+async def _build_children(flow: Recorder, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> list[NewJob]:
+    """Build the job of each of these steps, with an unused id that is derived from the flow and the step.
 
     A flow in a store that was restored from a backup enqueues its later children again. They get the same ids as
     before, so that receipts and other services recognize the repeat.
@@ -215,12 +215,28 @@ async def child_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
     position of the step, which shifts when a repeated query returns one more item.
     """
     app = flow.step_factory.app
+    fresh_ids = app.ids.jobs(len(rows))
     if app._uses_override_store:  # A test's clock stands still, so only fresh ids keep its jobs in order.
-        return app.ids.jobs(len(rows))
+        return build_jobs(calls, fresh_ids)
     try:
-        return await flow.waiter.blocking(lambda: _unused_ids(flow, rows))
+        ids = await flow.waiter.blocking(lambda: _unused_ids(flow, rows))
     except OUTAGES as error:
         return await flow.waiter.halt(outage_outcome(error))
+    return list(map(_in_call_order, build_jobs(calls, ids), rows, fresh_ids))
+
+
+def _in_call_order(job: NewJob, row: StepRow, sort_id: bytes) -> NewJob:
+    """Give a child the order that its derived id lacks.
+
+    Jobs that are due together become ready by id. So a delayed child is due a microsecond later for each earlier step.
+    """
+    offset_us = row.seq - 1
+    return replace(
+        job,
+        options=replace(job.options, sort_id=sort_id.hex()),
+        run_at=None if job.run_at is None else job.run_at + offset_us,
+        delay_us=job.delay_us + offset_us if job.delay_us else 0,
+    )
 
 
 def _unused_ids(flow: Recorder, rows: Sequence[StepRow]) -> list[bytes]:
