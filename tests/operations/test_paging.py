@@ -6,7 +6,7 @@ import pytest
 
 from relet import App, Flow
 from relet.formats.moment import from_at
-from relet.operations import batches, flows, jobs, lines, matching, webhooks
+from relet.operations import batches, dead, flows, jobs, lines, matching, webhooks
 from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation
 from relet.testing import Harness
@@ -116,3 +116,52 @@ def test_webhook_deliveries_are_paged_newest_first(app: App):
             store.send_webhook("crm", "job.dead", delivery_id)
     pages = read_pages(app, webhooks.deliveries, limit=2)
     assert [delivery.id.bytes for page in pages for delivery in page.deliveries] == queued[::-1]
+
+
+def fail_in_another_order_than_enqueued(app: App, t: Harness) -> list[int]:
+    """Make nine dead letters, three at a time, and return their numbers with the latest failure first."""
+    for n in range(9):
+        app.enqueue_by_name("charge", {"customer": "acme", "n": n, "fails": "down"}, delay=f"{3 - n % 3}h")
+    t.run_until_idle(skip_ahead=True)
+    return [6, 3, 0, 7, 4, 1, 8, 5, 2]
+
+
+@pytest.mark.parametrize("filters", [{}, {"error": "down"}, {"customer": "acme"}])
+def test_dead_letters_are_listed_by_their_failure(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch, filters):
+    monkeypatch.setattr(matching, "SCAN_WINDOW", 2)
+    expected = fail_in_another_order_than_enqueued(app, t)
+    charges(app, "other", 7 if filters else 0, fails="refused")
+    t.run_until_idle()
+    pages = read_pages(app, dead.ls, limit=2, **filters)
+    assert [letter.args["n"] for page in pages for letter in page.dead] == expected
+
+
+@pytest.mark.parametrize("action", ["delete", "retry"])
+@pytest.mark.parametrize("interface", ["python", "cursor"])
+def test_script_that_changes_dead_letters_while_it_pages_sees_each_once(app: App, t: Harness, interface, action):
+    expected = fail_in_another_order_than_enqueued(app, t)
+    seen = []
+    before = None
+    for _ in range(5):
+        if interface == "python":
+            letters = app.dead.list(limit=2, before=before)
+            before = letters[-1].id
+        else:
+            page = run_operation(app, dead.ls, limit=2, before=before)
+            letters, before = page.dead, page.next
+        seen += [letter.args["n"] for letter in letters]
+        getattr(app.dead, action)(letters[-1].id)
+        t.advance("1s")
+        t.run_until_idle()
+    assert seen == expected
+
+
+def test_job_id_is_accepted_as_the_cursor_of_dead_letters(app: App, t: Harness):
+    def after(job_id):
+        return [letter.args["n"] for letter in run_operation(app, dead.ls, before=job_id).dead]
+
+    expected = fail_in_another_order_than_enqueued(app, t)
+    second = app.dead.list()[1].id
+    assert after(second) == expected[2:]
+    app.dead.delete(second)
+    assert after(second) == expected[2:]

@@ -38,10 +38,10 @@ from relet.rules.limits.customer import CUSTOMER, TENANT, argument, field_value
 from relet.rules.monitoring.cause import cause_key
 from relet.rules.monitoring.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.rules.webhooks import webhook
-from relet.runtime.clock import pause
+from relet.runtime.clock import FAR_FUTURE, pause
 from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import LAST_ID, Window
-from relet.store.port.rows import AttemptRow, DeadFilter, DeadRow, JobFilter, JobRow
+from relet.store.port.rows import AttemptRow, DeadFilter, DeadPosition, DeadRow, JobFilter, JobRow
 from relet.store.port.store import Insights, Store
 
 # ── Queries and matching ──
@@ -556,13 +556,25 @@ def scan_states(
 
 
 def scan_dead(store: Store, wanted: DeadFilter) -> Iterator[Page[DeadRow]]:
-    """Yield the dead letters that match the filter. Its `limit` is the size of the first page."""
+    """Yield the dead letters that match the filter, highest id first. Its `limit` is the size of the first page."""
 
     def read(window: Window, count: int) -> list[DeadRow]:
         return store.insights.dead(replace(wanted, before=window.before, least=window.least, limit=count))
 
     dead_windows = windows(store, State.DEAD, wanted.before, _GROWTH * wanted.limit)
     return _pages(dead_windows, read, lambda row: row.job_id, wanted.limit)
+
+
+def scan_latest_dead(store: Store, wanted: DeadFilter, before: DeadPosition | None = None) -> Iterator[Page[DeadRow]]:
+    """Yield the dead letters that match the filter, the latest failure first. Its `limit` is the size of the first page."""
+    position = before or DeadPosition(FAR_FUTURE, LAST_ID)
+    size = wanted.limit
+    while position is not None:
+        size = min(_GROWTH * size, SCAN_WINDOW)
+        rows, position = store.insights.latest_dead(wanted, position, size)
+        yield Page(rows, position.job_id if position else None, len(rows) or size)
+        pause(size // _JOBS_PER_PAUSE_US)
+        wanted = replace(wanted, limit=max(wanted.limit, min(2 * wanted.limit, PAGE_SIZE)))
 
 
 def count_dead(store: Store, wanted: DeadFilter, cap: int) -> int:

@@ -19,7 +19,7 @@ from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.operations.dead import MAX_COUNT, require_dead_letter
 from relet.operations.doctor.health import health_of
-from relet.operations.matching import count_dead, scan_dead
+from relet.operations.matching import count_dead, scan_latest_dead
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import convert_input
 from relet.operations.registry import BY_NAME
@@ -318,7 +318,7 @@ def _dead_letters_json(store: Store, dead_filter: DeadFilter) -> dict[str, Any]:
         queue: {"total": total, "resolved": resolved, "unresolved": total - resolved}
         for queue, total, resolved in store.insights.dead_stats()
     }
-    rows = (row for page in scan_dead(store, dead_filter) for row in page.rows)
+    rows = (row for page in scan_latest_dead(store, dead_filter) for row in page.rows)
     jobs = [_dead_letter_json(row) for row in islice(rows, dead_filter.limit)]
     return {"success": True, "jobs": jobs, "count": count_dead(store, dead_filter, MAX_COUNT), "stats": stats}
 

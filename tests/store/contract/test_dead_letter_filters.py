@@ -7,7 +7,7 @@ import pytest
 from relet.clock import SECOND
 from relet.job.outcome import Ended
 from relet.rules.monitoring.cause import cause_key
-from relet.store.jobs import dead
+from relet.store.jobs import dead_reading
 from relet.store.port.rows import DeadFilter
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
@@ -60,7 +60,7 @@ def test_search_by_error_also_applies_the_other_filters(
 def test_dead_letter_search_finds_matching_errors_across_several_pages(
     store: Store, letters: list[bytes], monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(dead, "ERROR_PAGE_SIZE", 2)
+    monkeypatch.setattr(dead_reading, "ERROR_PAGE_SIZE", 2)
     assert matching(store, error_like="timeout") == letters[:3]
 
 

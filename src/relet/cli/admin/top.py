@@ -20,11 +20,11 @@ from relet.cli.screen import Screen, can_draw, full_screen
 from relet.errors import ReletError, StoreError
 from relet.formats.duration import to_us
 from relet.formats.moment import time_text
+from relet.operations.dead import ls as list_dead
 from relet.operations.dead import resolve, retry
 from relet.operations.jobs import cancel
 from relet.operations.schedules import routine_status
 from relet.operations.status import read_status
-from relet.records.dead import DeadJob
 from relet.records.formatting import ago, to_epoch_us
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
@@ -32,7 +32,7 @@ from relet.records.record import safe_text, to_output
 from relet.records.status import Status
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.runtime.clock import SECOND, pause
-from relet.store.port.rows import DeadFilter, JobFilter
+from relet.store.port.rows import JobFilter
 
 MAX_ROWS = 200
 BAR_WIDTH = 8
@@ -141,7 +141,7 @@ VIEWS: tuple[View, ...] = (
     View(
         "d",
         "dead letters",
-        lambda host: [DeadJob.of(row) for row in host.store.insights.dead(DeadFilter(limit=MAX_ROWS))],
+        lambda host: host.perform(list_dead, resolved=False, limit=MAX_ROWS, counted=False).dead,
         lambda now, _style: dead.columns(now),
     ),
 )

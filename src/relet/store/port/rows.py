@@ -478,10 +478,17 @@ class JobFilter(msgspec.Struct, frozen=True):
     limit: int = 50
 
 
+class DeadPosition(NamedTuple):
+    """A place among the dead letters when they are sorted by the time of their failure."""
+
+    failed_at: int
+    job_id: bytes
+
+
 class DeadFilter(msgspec.Struct, frozen=True):
     """A query for dead letters, which must match all given conditions.
 
-    It returns up to `limit` of them, newest first. To get the next page, set `before` to the last id returned.
+    It returns up to `limit` of them, highest id first. To get the next page, set `before` to the last id returned.
     """
 
     task: str | None = None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.dependencies.reading import DependencyReading
 from relet.store.flows.reading import FlowReading
-from relet.store.jobs.dead import DeadLetterReading
+from relet.store.jobs.dead_reading import DeadLetterReading
 from relet.store.jobs.inbox import InboxReading
 from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading

@@ -78,18 +78,41 @@ select d.job_id, j.task, j.queue, j.args, d.reason, d.error, d.stack, d.epoch, d
 from relet.dead d join relet.job j on j.id = d.job_id
 where d.job_id = :job_id;
 
--- name: dead_errors
--- Return only the id, task and error of the matching dead letters.
-select d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
-from relet.dead d
-where d.job_id < :before and d.job_id >= :least and (:reason = '' or d.reason = :reason)
+-- name: dead_may_match
+-- Whether the dead letter `d` matches a filter, as far as SQL can tell. The caller compares the redacted error.
+(:reason = '' or d.reason = :reason)
   and (:task = '' or :task = coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id)))
   and (:queue = '' or :queue = coalesce(d.queue, (select j.queue from relet.job j where j.id = d.job_id)))
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
   and (:resolved = -1 or d.resolved = :resolved)
-  and (:error_like = '%' or lower(d.error) like lower(:error_like) escape '!' or d.error like '{ "$encrypted"%')
+  and (:error_like = '%' or lower(d.error) like lower(:error_like) escape '!' or d.error like '{ "$encrypted"%');
+
+-- name: dead_errors
+-- Return only the id, task and error of the matching dead letters.
+select d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
+from relet.dead d
+where d.job_id < :before and d.job_id >= :least and relet.dead_may_match()
 order by d.job_id desc
 limit :limit;
+
+-- name: dead_latest
+-- Return the matching dead letters between two positions, the latest failure first (index dead_latest, backwards).
+select d.failed_at, d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
+from relet.dead d
+where (d.failed_at, d.job_id) < (:before_at, :before) and (d.failed_at, d.job_id) >= (:least_at, :least)
+  and relet.dead_may_match()
+  and (:text_like = '%' or (select relet.may_mention() from relet.job j where j.id = d.job_id))
+order by d.failed_at desc, d.job_id desc
+limit :limit;
+
+-- name: dead_latest_window
+-- Return the position that comes `:n` dead letters after another (index dead_latest, backwards).
+select d.failed_at, d.job_id from relet.dead d where (d.failed_at, d.job_id) < (:before_at, :before)
+order by d.failed_at desc, d.job_id desc limit 1 offset :n;
+
+-- name: dead_latest_below
+-- Return the time of the latest failure among the jobs with a lower id.
+select max(d.failed_at) from relet.dead d where d.job_id < :before;
 
 -- name: dead_owners
 -- Return the task, error, arguments and options of the newest unresolved dead letters, from which their customer and
