@@ -1,6 +1,7 @@
 """How the arguments of `app.queue` are set and cleared, and who reads them."""
 
 import re
+from dataclasses import replace
 from datetime import timedelta
 from inspect import signature
 
@@ -19,10 +20,10 @@ from relet.web.site import make_site
 from tests.problems.incidents import Shop
 
 
-def deploy(shop: Shop, **options) -> None:
+def deploy(shop: Shop, queues=(), **options) -> None:
     app = App(shop.bed.url)
     app.queue("mail", **options)
-    declare(shop.store, app, app.settings)
+    declare(shop.store, app, replace(app.settings, queues=queues))
 
 
 def shown(shop: Shop) -> tuple[str | None, str | None]:
@@ -74,6 +75,24 @@ def test_deleting_any_argument_clears_it_whatever_else_is_declared(shop: Shop):
             assert stored_arguments(shop) == set(ARGUMENTS)
             deploy(shop, **{one: ARGUMENTS[one] for one in kept})
             assert stored_arguments(shop) == kept
+
+
+@pytest.mark.parametrize(
+    ("declared", "kept"),
+    [
+        (["breaker"], set(ARGUMENTS)),
+        (["shares"], set(ARGUMENTS)),
+        (["shares", "max_wait"], ARGUMENTS.keys() - {"counts"}),
+        (["rate"], {"rate", "shares", "breaker"}),
+        ([], {"shares", "breaker"}),
+    ],
+)
+def test_worker_of_another_queue_clears_less(shop: Shop, declared, kept):
+    deploy(shop, **ARGUMENTS)
+    deploy(shop, queues=("sms",), **{name: ARGUMENTS[name] for name in declared})
+    assert stored_arguments(shop) == kept
+    deploy(shop, queues=("mail",), **{name: ARGUMENTS[name] for name in declared})
+    assert stored_arguments(shop) == set(declared)
 
 
 def test_app_that_does_not_name_a_queue_leaves_its_declaration(shop: Shop):

@@ -11,7 +11,7 @@ from relet.rules.limits.limits import QueueRule
 
 
 class QueueDeclaration(NamedTuple):
-    """The arguments of `App.queue`. A starting worker stores all of them, so a default clears an earlier value."""
+    """The arguments of `App.queue`. A worker of the queue stores all of them, so a default clears an earlier value."""
 
     rule: QueueRule = QueueRule()
     counts_calls: bool = False
