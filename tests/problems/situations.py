@@ -195,6 +195,21 @@ def long_job_within_its_timeout(shop: BusyShop) -> None:
     assert shop.problems() == []
 
 
+def only_worker_drains(shop: BusyShop) -> Repair:
+    shop.enqueue(2, "export")
+    shop.begin("export")
+    shop.advance(HOUR)
+    shop.store.request_worker_exit(shop.worker.session_id, "drain")
+    return lambda: (shop.restart_worker(), shop.work())
+
+
+def deploy_during_a_long_job(shop: BusyShop) -> None:
+    start_next_worker = only_worker_drains(shop)
+    shop.play(3)
+    start_next_worker()
+    shop.play(8)
+
+
 def long_job_reports_progress(shop: BusyShop, minutes: int = 8) -> Repair:
     shop.enqueue(2)
     claim = shop.begin()
@@ -340,6 +355,7 @@ class Situation(NamedTuple):
 
 HARMLESS = {
     "two rolling deploys": Situation(rolling_deploys),
+    "a deploy during a long job": Situation(deploy_during_a_long_job),
     "a restart with a short gap": Situation(restart_with_a_backlog),
     "a burst of 3,000 jobs": Situation(burst_of_jobs),
     "three dead letters": Situation(partial(payments_fail, count=3, ending="resolve"), "warning", "3 jobs of charge"),
@@ -380,6 +396,7 @@ HARMFUL = {
     "a dead job holds an order key": Situation(incidents.line_is_blocked, "warning", "1 job of post"),
     "a dead job holds a batch": Situation(incidents.batch_fails, "warning", "1 job of post"),
     "no worker": Situation(workers_are_gone, "critical", "1 job waits"),
+    "all workers drain": Situation(only_worker_drains, "critical", "are draining (1 job waits)"),
     "no worker for a delayed job": Situation(partial(workers_are_gone, delay_us=SECOND), "critical", "jobs are due"),
     "no worker for a limited job": Situation(partial(workers_are_gone, options=BANK), "critical", "no worker"),
     "no worker for an ordered job": Situation(partial(workers_are_gone, options=ORDERED), "critical", "no worker"),

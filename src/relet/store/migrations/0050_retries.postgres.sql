@@ -1,7 +1,8 @@
 -- Stores the facts that retries and deploys rely on, and lists dead letters by their failure. Older workers do not read this.
 
-lock table relet.flow, relet.attempt, relet.dead, relet.bulk_item in access exclusive mode;
+lock table relet.session, relet.flow, relet.attempt, relet.dead, relet.bulk_item in access exclusive mode;
 
+alter table relet.session add column verb_at bigint;
 alter table relet.flow add column revived_from text;
 alter table relet.attempt add column flow_version integer;
 alter table relet.bulk_item add column sort_id uuid;

@@ -287,7 +287,8 @@ create table relet.session (
     outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
     gathering text,                     -- The sizes of the chunks that it is gathering, as a JSON object by task name.
     retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
-    is_burst integer not null default 0 -- 1 if it exits when no job is left.
+    is_burst integer not null default 0, -- 1 if it exits when no job is left.
+    verb_at bigint                      -- When it was first asked to drain or stop.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;

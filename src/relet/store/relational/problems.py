@@ -161,6 +161,10 @@ class ProblemReading(StoreMethods):
         rows = self._read_rows("problem_last_exits", task=json.dumps([webhook.TASK]), limit=MAX_EXITS)
         return [WorkerExit(json.loads(queues), bool(is_burst), cause) for queues, is_burst, cause in rows]
 
+    def drain_starts(self) -> list[tuple[list[str], int]]:
+        """Return the queues of each worker that is draining or stopping, and since when it does."""
+        return [(json.loads(queues), at) for queues, at in self._read_rows("problem_drains")]
+
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
         """Return the tasks of the jobs that have been ready since `until_at` or longer.
 

@@ -357,3 +357,7 @@ select cast(coalesce(sum(f.succeeded + f.failed + f.dead + f.cancelled + f.snooz
 from period p
 lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue
 where f.step_us > 0;
+
+-- name: problem_drains
+-- Return the queues of each worker that is draining or stopping, and since when it does.
+select s.queues, s.verb_at from relet.session s where s.ended_at is null and s.verb_at is not null;

@@ -106,7 +106,7 @@ where r.session_id = :session_id;
 
 -- name: session_request
 -- Send a request, such as to drain or stop, to a session's worker.
-update relet.session set verb = :verb where id = :session_id and ended_at is null;
+update relet.session set verb = :verb, verb_at = coalesce(verb_at, relet.now_us()) where id = :session_id and ended_at is null;
 
 -- name: session_asleep
 -- Record whether a worker is idle and wants to be woken. A standby worker stores 2, so that it is not woken.

@@ -242,7 +242,8 @@ create table relet_session (
     timeouts text,                      -- A JSON object by task name. Null for older workers.
     outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
     retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
-    is_burst integer not null default 0 -- 1 if it exits when no job is left.
+    is_burst integer not null default 0, -- 1 if it exits when no job is left.
+    verb_at integer                     -- When it was first asked to drain or stop.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one
