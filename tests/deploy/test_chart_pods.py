@@ -10,7 +10,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Generator
-from contextlib import ExitStack, closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -140,20 +141,26 @@ class Pod:
 
     @contextmanager
     def terminating(self, sandbox: subprocess.Popen[bytes]) -> Generator[None]:
-        """Run the hook, send SIGTERM to process 1 alone, and after the block require an exit within the pod's time."""
+        """Run the hook and then send SIGTERM to process 1 alone, during the block. Require an exit within the pod's time."""
         kill_at = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
-        if hook := self.container.get("lifecycle", {}).get("preStop"):
-            assert self.execute(*hook["exec"]["command"]).returncode == 0
-            assert sandbox.poll() is None, "Kubernetes reports a hook as failed if its container ends first"
         (first,) = psutil.Process(sandbox.pid).children()
-        first.terminate()
-        yield
+
+        def terminate() -> None:
+            if hook := self.container.get("lifecycle", {}).get("preStop"):
+                assert self.execute(*hook["exec"]["command"]).returncode == 0
+            with suppress(psutil.NoSuchProcess):  # A worker's hook ends its container.
+                first.terminate()
+
+        with ThreadPoolExecutor(1) as kubelet:
+            terminated = kubelet.submit(terminate)
+            yield
+            terminated.result()
         assert sandbox.wait(kill_at - time.monotonic()) == 0
 
 
-@pytest.mark.parametrize("example", EXAMPLES)
+@pytest.mark.parametrize(("example", "has_script"), [*((example, False) for example in EXAMPLES), ("plain", True)])
 def test_example_runs_and_finishes_its_job_when_the_pod_is_terminated(
-    tmp_path: Path, pg_url: str, example: str
+    tmp_path: Path, pg_url: str, example: str, has_script: bool
 ) -> None:
     application = tmp_path / "app"
     for name, text in APPLICATIONS[example].items():
@@ -162,6 +169,8 @@ def test_example_runs_and_finishes_its_job_when_the_pod_is_terminated(
     specs = deployment_specs(rendered("-f", EXAMPLES[example]))
     pods = {name: Pod(spec, application, tmp_path / name, pg_url) for name, spec in specs.items()}
     worker, web = pods["relet-worker"], pods["relet-web"]
+    if has_script:  # The image's entrypoint starts Relet without `exec`.
+        worker.container["command"] = ["sh", "-c", 'relet "$@"; exit', "entrypoint"]
     port = free_port()
     with ExitStack() as stack:
         app = stack.enter_context(closing(App(pg_url)))
