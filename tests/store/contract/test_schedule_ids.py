@@ -1,5 +1,6 @@
 """A schedule's job for one due time has the same id in a restored store, and in no other."""
 
+import re
 from uuid import UUID
 
 from relet.clock import HOUR, SECOND
@@ -7,6 +8,7 @@ from relet.job.state import State
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.runtime.clock import derived_id, time_of_id
 from relet.store.port.store import Store
+from tests.docs.pages import ROOT
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_backfill import backfill
 from tests.store.contract.test_schedule_overlap import run_one_at_a_time
@@ -46,11 +48,23 @@ def test_another_store_gives_the_same_due_time_another_id(store: Store, bed: Bed
 
     bed.restore()
     origin = store.insights.origin()
-    bed.rows("update relet.origin set name = 'staging'")
+    guide = (ROOT / "docs/how-to/postgresql.md").read_text()
+    (statement,) = re.findall(r"`(update relet\.origin .*?)`", guide)
+    bed.rows(statement)
     staging = fired_ids(store)
     bed.rows(f"update relet.origin set name = '{origin}'")  # Later tests use the same database.
 
     assert staging not in ([], production)
+
+
+def test_schedule_fires_although_the_origin_was_deleted(store: Store, bed: Bed):
+    declare(store, schedule())
+    origin = store.insights.origin()
+    bed.rows("delete from relet.origin")
+    try:
+        assert (len(fired_ids(store)), store.insights.origin()) == (1, "")
+    finally:
+        bed.rows(f"insert into relet.origin values ('{origin}')")
 
 
 def test_backfill_of_a_due_time_is_new_work(store: Store, bed: Bed):

@@ -300,7 +300,7 @@ class WebhookReading(StoreMethods):
 
     def origin(self) -> str:
         """Return an identifier that is unique to this store. A copy of the database has the same identifier."""
-        return str(self._read_rows("origin")[0][0])
+        return next((name for (name,) in self._read_rows("origin")), "")  # A test's fixture may have emptied the table.
 
     def webhooks(self) -> list[WebhookRow]:
         """Return all webhooks, sorted by name."""
