@@ -1,5 +1,6 @@
 """Published values and checkpoints are shown, hidden, encrypted, moved and deleted like results."""
 
+import tracemalloc
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
@@ -11,6 +12,9 @@ from relet import App, Context, Flow, Job, Reject
 from relet.cli import main
 from relet.cli.processes.run_job import prepare_call, require_failed_job
 from relet.formats.envelope import PREFIX
+from relet.operations import jobs
+from relet.operations.python import run_operation
+from relet.records.record import to_output
 from relet.settings import Settings
 from tests.move.conftest import move, new_store
 from tests.move.office import run_sql
@@ -31,7 +35,8 @@ def make_app(url: str, keys: str = OLD_KEY, **settings: str) -> App:
     def checkout(flow: Flow) -> None:
         flow.publish("cart/7", {"owner": "<b>Ann</b>", "password": "hunter2"})
         flow.publish("api_token", "s3cret")
-        flow.publish("user:7:password", "s3cret")
+        for name in ("password", "api-key", "accessToken", "API_KEY", "oauth2.token", "myS3Secret", "PIN"):
+            flow.publish(f"user:7:{name}", "s3cret")
         flow.publish("answer:oj1p4KrKMIh0bgMSXDx9Pw", 1)
         flow.publish("long", LONG)
         flow.wait_for("paid")
@@ -96,6 +101,26 @@ def test_api_page_and_command_show_values_without_their_secrets(app: App, capsys
     assert "checkpoint = 4711" in printed
     assert not [secret for secret in ("hunter2", "s3cret") if secret in page + printed]
     assert flow.read("api_token") == "s3cret"
+
+
+def test_job_with_many_large_values_is_shown_in_less_memory_than_they_take(app: App):
+    @app.task
+    def report(flow: Flow) -> None:
+        for n in range(100):
+            flow.publish(f"part:{n}", {"password": "hunter2", "text": "a " * 50_000})
+
+    with app.worker():
+        job = report.enqueue()
+        job.result(WAIT_SECONDS)
+    tracemalloc.start()
+    try:
+        shown = run_operation(app, jobs.show, id=job.id)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 6_000_000
+    values = [each["value"] for each in to_output(shown)["values"]]
+    assert [value.endswith("… (100,032 characters)") and "hunter2" not in value for value in values] == [True] * 100
 
 
 def test_decrypt_role_hides_values(shared_url: str):

@@ -234,6 +234,18 @@ class _HiddenDefault:
         return "…"
 
 
+def without_random_ids(name: str) -> str:
+    """Remove the parts of a name that look random, such as "x9Pw", because they may spell a secret's name by chance."""
+
+    def unless_random(part: re.Match[str]) -> str:
+        words = _words(part[0])
+        fragments = sum(len(word) <= 2 or word.isdigit() for word in words)
+        is_random = fragments >= 3 and not any(word.endswith(SECRET_SUFFIXES) for word in words)
+        return "0" if is_random else part[0]
+
+    return re.sub("[A-Za-z0-9]+", unless_random, name)
+
+
 def _words(name: str) -> list[str]:
     """Split a name into lower-case singular words. For example, "X-API-Keys" becomes x, api, key."""
     return [word[:-1] if word.endswith("s") and not word.endswith("ss") else word for word in _bare_words(name)]

@@ -15,7 +15,6 @@ from relet.errors import Refused, UsageError
 from relet.formats.duration import to_us
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none
-from relet.formats.redact import HIDDEN, is_secret_name
 from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.job.steps import PUBLISHED_NAME, checked_name
@@ -41,11 +40,12 @@ from relet.operations.selection import (
     require_job,
     select_jobs,
 )
+from relet.operations.shown_values import newest_values, shown_value
 from relet.records.formatting import parse_point_in_time
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry, ValueInfo
 from relet.records.record import Record, WholeValue
 from relet.runtime.clock import SECOND
-from relet.store.port.flows import ValueKey, ValueRow
+from relet.store.port.flows import ValueKey
 from relet.store.port.page import next_id
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Store
@@ -158,19 +158,8 @@ def show(call: Invocation, params: ShowJob) -> ShownJob:
         attempts=[AttemptInfo.of(attempt) for attempt in insights.attempts(row.id)],
         logs=[LogEntry.of(line) for line in insights.logs(row.id, (0, -1), params.logs)],
         usage=[UsageEntry.of(usage) for usage in insights.usage(row.id)],
-        values=[_shown_value(value) for value in insights.newest_values(row.id, MAX_VALUES)],
+        values=list(newest_values(insights, row.id)),
     )
-
-
-def _shown_value(row: ValueRow) -> ValueInfo:
-    """Build a value's record. A name such as "api_token" hides the value, as it would hide a field of a result.
-
-    A random id, as in "answer:x9Pw", may contain a secret's name by chance. After a colon, only plain words count.
-    """
-    info = ValueInfo.of(row)
-    first, *parts = row.key.split(":")
-    words = [first, *(part for part in parts if part.islower() and part.replace("_", "").isalpha())]
-    return replace(info, value=HIDDEN) if row.name == PUBLISHED_NAME and any(map(is_secret_name, words)) else info
 
 
 class ReadValue(OneJob):
@@ -194,7 +183,7 @@ def read(call: Invocation, params: ReadValue) -> PublishedValue:
     """Read a value that a flow has published. Secrets in it are hidden, as in a result."""
     job = require_job(call.store, params.id)
     key = ValueKey(job.id, PUBLISHED_NAME, checked_name(params.name, "The name of a value"))
-    for info in map(_shown_value, call.store.insights.values([key])):
+    for info in map(shown_value, call.store.insights.values([key])):
         return PublishedValue(info.value, info.saved_at, job.state)
     return PublishedValue(None, None, job.state)
 

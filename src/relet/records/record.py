@@ -251,15 +251,15 @@ def _without_exponent(amount: str) -> str:
     return amount if "E" not in amount or Decimal(amount).adjusted() <= -30 else format(Decimal(amount), "f")
 
 
-def redact_data(value: Any) -> Any:
-    """Redact the secrets in plain JSON data. Data that is too long is returned as truncated text."""
+def redact_data(value: Any, shown_chars: int = MAX_DISPLAY_CHARS) -> Any:
+    """Redact the secrets in plain JSON data. Data that is too long is returned as text, cut to `shown_chars`."""
     if not value:
         return value
     text = msgspec.json.encode(value)
     if len(text) <= MAX_DISPLAY_CHARS:
         return redact_value(value)
     whole = text.decode()
-    return f"{redact(whole[:MAX_DISPLAY_CHARS])}… ({len(whole):,} characters)"
+    return f"{redact(whole[:shown_chars])}… ({len(whole):,} characters)"
 
 
 def safe_text(value: object) -> str:

@@ -19,7 +19,7 @@ select s.job_id, s.name, s.key, s.task, s.started_at, s.value from relet.step s
 where s.job_id = :job_id and s.round = relet.value_round() and s.name = :name and s.key = :key;
 
 -- name: value_newest
-select s.job_id, s.name, s.key, s.task, s.started_at, s.value from relet.step s
+select s.job_id, s.name, s.key from relet.step s
 where s.job_id = :job_id and s.round = relet.value_round()
 order by s.started_at desc, s.key limit :limit;
 
