@@ -46,6 +46,9 @@ def work(self, *values, name=None):
 def mail(name):
     work.apply(kwargs={"name": name}, routing_key="mail")
 
+@app.task
+def invite(customer_id, password, seats): ...
+
 if "ROUTER" in os.environ:
     app.conf.task_routes = [lambda name, *_, **__: {"queue": "chosen"} if name == "proj.mail" else None]
 
@@ -166,6 +169,17 @@ app.send_task("billing.charge", task_id="foreign")
         ["routed", [], "mail"],
         ["second", [], "celery"],
     ]
+
+
+def test_moved_task_is_masked_and_found_by_customer_like_a_direct_one(switch):
+    for switched in (False, True):
+        switch.send("invite.delay(7, 'hunter2', (1, 2))", switched=switched)
+    switch.move("--yes")
+
+    listed = json.loads(switch.new().python("-m", "relet", "jobs", "ls", "--customer", "7", "--json"))
+    assert [job["args"] for job in listed["jobs"]] == [
+        {"customer_id": 7, "password": "[redacted]", "seats": [1, 2]}
+    ] * 2
 
 
 def test_what_cannot_be_moved_stays_in_the_broker_and_is_reported(switch, broker):

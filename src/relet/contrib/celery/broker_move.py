@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.broker_features import known_calls
+from relet.contrib.celery.broker_reprs import concealing_reprs
 from relet.contrib.celery.history import revoked_key
 from relet.contrib.celery.jobs import build_job, index_relatives, related_ids
 from relet.contrib.celery.messages import Message, Route, Sending
@@ -27,7 +28,7 @@ from relet.contrib.celery.transport import to_message
 from relet.errors import ReletError, UsageError
 from relet.formats.redact import redact_url
 from relet.formats.textsafe import describe
-from relet.introspection.celery import kombu_errors, kombu_json, routes, saferepr
+from relet.introspection.celery import kombu_errors, kombu_json, routes
 from relet.job.job import NewJob
 from relet.job.keys import key_digest
 
@@ -146,21 +147,8 @@ def received_message(celery: Any, received: Any, queue: str) -> Message:
     args, kwargs, canvas = message.delivered(celery).payload
     message.call = args, kwargs
     message.related_ids = related_ids({**(canvas or {}), "group_id": message.headers.get("group")})
-    message.properties |= _concealing_reprs(celery, message)
+    message.properties |= concealing_reprs(celery, message)
     return message
-
-
-def _concealing_reprs(celery: Any, message: Message) -> dict[str, str]:
-    """Return the options `argsrepr` and `kwargsrepr`, if the sender may have given them to hide the arguments.
-
-    RabbitMQ keeps only the headers of those names, which Celery otherwise fills in by itself.
-    """
-    args, kwargs = message.call
-    usual = {
-        "argsrepr": [saferepr(kind(args), celery.amqp.argsrepr_maxsize) for kind in (tuple, list)],
-        "kwargsrepr": [saferepr(kwargs, celery.amqp.kwargsrepr_maxsize)],
-    }
-    return {name: text for name, texts in usual.items() if (text := message.headers.get(name)) not in (None, *texts)}
 
 
 def _job_for(bridge: Bridge, message: Message) -> NewJob:
