@@ -9,7 +9,7 @@
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
 #   make test     the quick tests: each feature once   ARGS="-k lease" to choose, TEST_JOBS=0 for one process
-#   make test-release  the tests that .ci/run leaves out: other engines, seeds and versions   PARTS="repeats system newest threads lowest"
+#   make test-release  the tests that .ci/run leaves out: other engines, seeds and versions   PARTS="repeats system previous newest threads lowest"
 #   make test-full     every test that needs only Python packages
 #   make test-system   the tests that need outside programs: browsers, etcd, Patroni, compilers
 #   make check    lint, format, types, layers, size limits

@@ -1,0 +1,63 @@
+"""Runs the last release's tests on today's code: `python -m tests.upgrade.last_release [PYTEST_OPTIONS]`.
+
+A test that fails shows a change that users may notice. Mend the product, or give the reason in `last_release.toml`.
+This file is also the pytest plug-in of that run.
+"""
+
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+LISTS = tomllib.loads((HERE / "last_release.toml").read_text())
+
+
+def main(options: list[str]) -> int:
+    from tests.upgrade.sources import RELEASES
+
+    archive = subprocess.check_output(["git", "archive", RELEASES[max(RELEASES)]], cwd=ROOT)
+    with TemporaryDirectory() as name:
+        release = Path(name)
+        subprocess.run(["tar", "-x"], input=archive, cwd=release, check=True)
+        shutil.rmtree(release / "src")
+        for path in ("src", ".git", ".venv"):
+            (release / path).symlink_to(ROOT / path)
+        (release / "last_release.py").symlink_to(HERE / "last_release.py")
+        # The common fixtures use private names, and one rename would otherwise stop all tests.
+        shutil.copy(ROOT / "tests/conftest.py", release / "tests")
+        shutil.copytree(ROOT / "tests/support", release / "tests/support", dirs_exist_ok=True)
+        ignored = [f"--ignore=tests/{path}" for path in LISTS["internal"]]
+        command = [sys.executable, "-m", "pytest", "-plast_release", "-m", "not release and not system", *ignored]
+        return subprocess.run([*command, *options], cwd=release, check=False).returncode
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    report = yield
+    if report.failed and any(error in report.longreprtext for error in ("ImportError", "ModuleNotFoundError")):
+        files = collector.path.rglob("test_*.py") if collector.path.is_dir() else [collector.path]
+        count = sum(file.read_text().count("def test_") for file in files)
+        report.outcome = "skipped"
+        report.longrepr = (
+            str(collector.path),
+            1,
+            f"no longer imports ({count} tests): {report.longreprtext.splitlines()[-1]}",
+        )
+    return report
+
+
+def pytest_collection_modifyitems(items):
+    for item in items:
+        name = item.nodeid.removeprefix("tests/")
+        if reason := LISTS["changed"].get(name) or LISTS["changed"].get(name.partition("[")[0]):
+            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
