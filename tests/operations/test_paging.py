@@ -1,11 +1,15 @@
 """Following the cursor of a list yields every matching item once, in order."""
 
+import json
 from typing import Any
+from uuid import UUID
 
 import pytest
 
 from relet import App, Flow
+from relet.clock import HOUR
 from relet.formats.moment import from_at
+from relet.job.job import NewJob
 from relet.operations import batches, dead, flows, jobs, lines, matching, webhooks
 from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation
@@ -118,10 +122,12 @@ def test_webhook_deliveries_are_paged_newest_first(app: App):
     assert [delivery.id.bytes for page in pages for delivery in page.deliveries] == queued[::-1]
 
 
-def fail_in_another_order_than_enqueued(app: App, t: Harness) -> list[int]:
+def fail_in_another_order_than_enqueued(app: App, t: Harness, *, chosen_ids: bool = False) -> list[int]:
     """Make nine dead letters, three at a time, and return their numbers with the latest failure first."""
     for n in range(9):
-        app.enqueue_by_name("charge", {"customer": "acme", "n": n, "fails": "down"}, delay=f"{3 - n % 3}h")
+        job_id = UUID(str(n) * 32, version=4).bytes if chosen_ids else app.ids.job()
+        args = json.dumps({"customer": "acme", "n": n, "fails": "down"})
+        t._store.enqueue([NewJob(job_id, "charge", args=args, delay_us=(3 - n % 3) * HOUR)])
     t.run_until_idle(skip_ahead=True)
     return [6, 3, 0, 7, 4, 1, 8, 5, 2]
 
@@ -138,8 +144,9 @@ def test_dead_letters_are_listed_by_their_failure(app: App, t: Harness, monkeypa
 
 @pytest.mark.parametrize("action", ["delete", "retry"])
 @pytest.mark.parametrize("interface", ["python", "cursor"])
-def test_script_that_changes_dead_letters_while_it_pages_sees_each_once(app: App, t: Harness, interface, action):
-    expected = fail_in_another_order_than_enqueued(app, t)
+@pytest.mark.parametrize("chosen_ids", [False, True])
+def test_script_that_changes_dead_letters_while_it_pages_sees_each_once(app, t, chosen_ids, interface, action):
+    expected = fail_in_another_order_than_enqueued(app, t, chosen_ids=chosen_ids)
     seen = []
     before = None
     for _ in range(5):

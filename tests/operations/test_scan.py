@@ -98,7 +98,8 @@ def test_lists_and_bulk_actions_find_what_a_plain_statement_finds(app: App, monk
             selected = [UUID(change.id) for change in run_and_collect(app, operation, dry_run=True, **query)]
             assert selected == [job_id for state in rule.states for job_id in ids(expected, state)], query
         if query.keys() <= {"task", "queue", "customer", "error", "search"}:
-            assert [letter.id for letter in app.dead.walk(**query)] == ids(expected, State.DEAD), query
+            latest_first = sorted(ids(expected, State.DEAD), key=lambda id_: app.dead.get(id_).failed_at, reverse=True)
+            assert [letter.id for letter in app.dead.walk(**query)] == latest_first, query
             assert app.dead.count(**query) == len(ids(expected, State.DEAD)), query
 
 
