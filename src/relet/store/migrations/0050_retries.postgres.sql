@@ -10,5 +10,5 @@ alter table relet.bulk_item add column sort_id uuid;
 create index dead_latest on relet.dead (failed_at, job_id);
 create index bulk_item_order on relet.bulk_item (action_id, outcome, coalesce(sort_id, job_id));
 
--- Every enqueue calls this function, and a database's default privileges may not include this grant.
-grant execute on function relet.begins_to_hold to public;
+-- These functions run with their caller's privileges. A database's default privileges may not include this grant.
+grant execute on function relet.begins_to_hold, relet.copy_of, relet.event_mark, relet.may_ring to public;

@@ -2393,4 +2393,4 @@ grant execute on function relet.others_notify, relet.wake, relet.hold_notificati
     relet.check_limits, relet.enqueue_single to public;
 grant execute on function relet.hash_names, relet.ring_for, relet.wake_for, relet.serves, relet.is_sure,
     relet.enqueue_single_once to public;
-grant execute on function relet.begins_to_hold to public;
+grant execute on function relet.begins_to_hold, relet.copy_of, relet.event_mark, relet.may_ring to public;
