@@ -148,7 +148,7 @@ def test_values_survive_a_key_rotation_and_a_move(new_store, engines: tuple[str,
     source, target = map(new_store, engines)
     with make_app(source) as app:
         flow, load = start(app)
-    assert [value.startswith(PREFIX) for value in stored_values(source)] == [True] * 6
+    assert [value.startswith(PREFIX) for value in stored_values(source)] == [True] * 12
     monkeypatch.setenv("RELET_KEYS", f"{NEW_KEY},{OLD_KEY}")
     assert main(["keys", "rotate", "--url", source]) == 0
     move(source, target)

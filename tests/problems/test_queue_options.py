@@ -1,11 +1,11 @@
 """How the arguments of `app.queue` are set and cleared, and who reads them."""
 
 import re
-from dataclasses import replace
 from datetime import timedelta
 from inspect import signature
 
 import pytest
+from msgspec.structs import replace
 from starlette.testclient import TestClient
 
 from relet import App, Breaker

@@ -52,7 +52,6 @@ from relet.store.port.store import Store
 
 SCAN_TIME_LIMIT_US = SECOND
 LOG_LINES = 500
-MAX_VALUES = 100
 
 
 CANCEL = StateRule(

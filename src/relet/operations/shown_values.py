@@ -13,6 +13,7 @@ from relet.records.record import MAX_DISPLAY_CHARS, redact_data
 from relet.store.port.flows import ValueRow
 from relet.store.port.store import Insights
 
+MAX_VALUES = 100
 VALUES_PER_READ = 5
 MAX_DECODED_CHARS = 1_000_000
 """How much of a job's values is kept in decoded form, which can take twenty times the memory of the text."""

@@ -50,6 +50,7 @@ def test_value_that_json_changes_is_not_taken_for_a_disguise(shop, value):
 
 
 def test_pickled_object_is_not_taken_for_a_disguise(shop):
+    shop.celery.conf.accept_content = ["pickle"]
     assert disguises(shop, (7, "hunter2", Money()), serializer="pickle") == []
 
 

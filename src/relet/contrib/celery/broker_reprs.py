@@ -13,9 +13,8 @@ from decimal import Decimal
 from typing import Any, cast
 from uuid import UUID
 
-from celery.utils.saferepr import saferepr
-
 from relet.contrib.celery.messages import Message
+from relet.introspection.celery import saferepr
 
 PLACEHOLDER = "<hidden>"
 _LEVELS = 3
