@@ -7,7 +7,6 @@ import random
 import sys
 import tempfile
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,8 +15,8 @@ from tests.combinations.sequences import Stage
 from tests.store.beds import PostgresBed
 from tests.support.postgres_session import MEMORY, Session, session_databases
 
-SEQUENCES = {"sqlite": 2_000, "postgres": 200, "threads": 50}
-"""The default number of sequences. "threads" runs on PostgreSQL."""
+SEQUENCES = {"sqlite": 2_000, "postgres": 200}
+"""The default number of sequences."""
 MAX_FAILURES = 8
 
 
@@ -35,7 +34,7 @@ def main() -> int:
         with ExitStack() as stack:
             stage = _open_stage(engine, stack)
             seeds = range(args.seed, args.seed + (args.sequences or SEQUENCES[engine]))
-            failures += _run_all(engine, stage.run_in_threads if engine == "threads" else stage.run, seeds)
+            failures += _run_all(engine, stage, seeds)
     return 1 if failures else 0
 
 
@@ -49,13 +48,13 @@ def _open_stage(engine: str, stack: ExitStack) -> Stage:
     return Stage(bed)
 
 
-def _run_all(engine: str, run: Callable[[int], None], seeds: range) -> int:
+def _run_all(engine: str, stage: Stage, seeds: range) -> int:
     """Run the sequences with these seeds, print the progress and each failure, and return the number of failures."""
     began = time.monotonic()
     failures = 0
     for done, seed in enumerate(seeds, 1):
         try:
-            run(seed)
+            stage.run(seed)
         except Violation as violation:
             failures += 1
             print(f"{violation}\nRepeat it: python -m tests.combinations --engine {engine} --seed {seed} --sequences 1")

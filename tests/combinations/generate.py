@@ -155,12 +155,12 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
 
 
 class StepSource:
-    """Draws the steps of one thread of a sequence. The names that it gives begin with `prefix`."""
+    """Draws the steps of a sequence."""
 
-    def __init__(self, rng: Random, model: Model, prefix: str = "j") -> None:
+    def __init__(self, rng: Random, model: Model) -> None:
         self.rng = rng
         self.model = model
-        self.names = (f"{prefix}{number}" for number in count(1))
+        self.names = (f"j{number}" for number in count(1))
         self.batches: list[str] = []
         self.bulk_actions: list[str] = []
         self._calls = CallSource(rng, self.names)

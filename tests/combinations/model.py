@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
-from threading import RLock
 from uuid import UUID
 
 from relet import State
@@ -63,12 +62,10 @@ class KnownJob:
 
 
 class Model:
-    """The knowledge about one sequence. In a sequence with several threads, it judges only what no race can explain."""
+    """The knowledge about one sequence."""
 
-    def __init__(self, clock: ManualClock, *, is_sequential: bool) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         self.clock = clock
-        self.is_sequential = is_sequential
-        self.lock = RLock()
         self.calls: dict[str, Spec] = {}
         self.ids: dict[str, UUID] = {}
         """The id for each name of a job, batch or bulk action. A call that met its unique key names the existing job."""
@@ -98,7 +95,7 @@ class Model:
             raise Violation(self._violations[0])
 
     def name_of(self, some_id: UUID) -> str:
-        return next((name for name, known in list(self.ids.items()) if known == some_id), str(some_id))
+        return next((name for name, known in self.ids.items() if known == some_id), str(some_id))
 
     def behaviour_of(self, name: str) -> str:
         return "" if self.is_recovering else self.calls[name].get("does", "")
@@ -107,8 +104,7 @@ class Model:
         return self.pauses.get((kind, name), -inf) > self.clock.now()
 
     def known_jobs(self) -> list[KnownJob]:
-        with self.lock:
-            return [job for job in self.jobs.values() if not job.is_deleted]
+        return [job for job in self.jobs.values() if not job.is_deleted]
 
     def unfinished(self) -> list[KnownJob]:
         return [job for job in self.known_jobs() if job.is_unfinished]
@@ -153,7 +149,7 @@ class Model:
         present = {info.id for info in listed}
         for job in self.known_jobs():
             if job.info.id not in present:
-                if self.is_sequential and job.is_unfinished and job.spec:
+                if job.is_unfinished and job.spec:
                     raise Violation(f"{job} has disappeared")
                 job.is_deleted = True
 

@@ -12,11 +12,10 @@ from typing import Any, Concatenate, ParamSpec
 from uuid import UUID
 
 from msgspec.structs import replace
-from psycopg.errors import DeadlockDetected
 
 from relet import Job, State
 from relet.app.tasks.task import Call
-from relet.errors import Contended, NotFound, Refused, UsageError
+from relet.errors import NotFound, Refused, UsageError
 from relet.job.settlement import SettleAnswer
 from relet.records import JobInfo
 from relet.runtime.clock import MS, SECOND
@@ -46,17 +45,13 @@ def step(method: Callable[Concatenate["Player", P], object]) -> Callable[Concate
             model.effects[method.__name__] += 1
         except (Refused, NotFound, UsageError) as error:
             player.refusal = error
-        except (Contended, DeadlockDetected):
-            # Transactions that take several unique keys can deadlock. The server then rolls one of them back.
-            if model.is_sequential:
-                raise
         player.observe()
 
     return checked
 
 
 class Player:
-    """Plays the steps of one thread."""
+    """Plays the steps of one sequence."""
 
     def __init__(
         self,
@@ -78,13 +73,11 @@ class Player:
 
     def observe(self) -> None:
         """List all jobs, and check the invariants that hold at any time."""
-        with self.model.lock:
-            self.model.raise_reported()
-            self.model.update(self.harness.list_jobs())
-            checks.check_exclusion(self.model)
-        if self.model.is_sequential:
-            checks.check_cancellations(self.model)
-            self.model.may_restore = False
+        self.model.raise_reported()
+        self.model.update(self.harness.list_jobs())
+        checks.check_exclusion(self.model)
+        checks.check_cancellations(self.model)
+        self.model.may_restore = False
 
     def _job(self, name: str) -> KnownJob:
         job = self.model.jobs.get(self.model.ids.get(name, UUID(int=0)))
@@ -140,19 +133,16 @@ class Player:
     def _note_enqueued(self, specs: Sequence[Spec], handles: Sequence[Job[Any]]) -> None:
         model = self.model
         model.effects.update(option for spec in specs for option in options_of(spec))
-        with model.lock:
-            model.note_merges(model.jobs[job.id] for job in handles if job.id in model.jobs and not job.created)
-            model.update(self.harness.list_jobs())
-            for spec, handle in zip(specs, handles, strict=True):
-                if handle.id not in model.jobs:
-                    if model.is_sequential:
-                        raise Violation(f"{spec['name']} was accepted, but has no job")
-                    continue
-                job = model.jobs[model.ids.setdefault(spec["name"], handle.id)]
-                if handle.created:
-                    job.parents = [model.ids[name] for name in spec.get("after", ()) if name in model.ids]
-                else:
-                    model.note_merges([job])
+        model.note_merges(model.jobs[job.id] for job in handles if job.id in model.jobs and not job.created)
+        model.update(self.harness.list_jobs())
+        for spec, handle in zip(specs, handles, strict=True):
+            if handle.id not in model.jobs:
+                raise Violation(f"{spec['name']} was accepted, but has no job")
+            job = model.jobs[model.ids.setdefault(spec["name"], handle.id)]
+            if handle.created:
+                job.parents = [model.ids[name] for name in spec.get("after", ()) if name in model.ids]
+            else:
+                model.note_merges([job])
 
     @step
     def emit(self) -> None:
@@ -173,8 +163,6 @@ class Player:
         claims = self.harness.claim()
         if not claims:
             return []
-        if not self.model.is_sequential:
-            return self.harness.run(claims)
         self.observe()
         for claim in claims:
             checks.check_queue_limit(self.model, claim.queue)
@@ -208,18 +196,16 @@ class Player:
                 self.harness.maintain()
                 runs = self._start_next()
             if not runs and self.harness.cancel_deadlocked_children():
-                if self.model.is_sequential:
-                    raise Violation("a flow and its child job were deadlocked, although no enqueues were concurrent")
-                continue
+                raise Violation("a flow and its child job were deadlocked, although no enqueues were concurrent")
             if not runs:
                 self.harness.check_nothing_to_repair()
-                if self.model.is_sequential and not self.model.is_recovering:
+                if not self.model.is_recovering:
                     self.observe()
                     checks.check_explanations(self.app, self.model)
                 return
             for run in runs:
                 run.settle()
-                if self.model.is_sequential and run.outcome.ended != "success":
+                if run.outcome.ended != "success":
                     self.observe()
         if most == MAX_RUNS:
             raise Violation(f"there is still work after {MAX_RUNS} runs")
@@ -231,8 +217,8 @@ class Player:
         while self.open_runs:
             run = self.open_runs.pop()
             answer = run.settle()
-            may_be_gone = not self.model.is_sequential or self.model.jobs[run.job_id].is_deleted
-            if answer is not SettleAnswer.FENCED and not (may_be_gone and answer is SettleAnswer.EXPIRED):
+            is_gone = self.model.jobs[run.job_id].is_deleted
+            if answer is not SettleAnswer.FENCED and not (is_gone and answer is SettleAnswer.EXPIRED):
                 raise Violation(f"the late outcome of {self.model.name_of(run.job_id)} was {answer}")
 
     @step
@@ -346,7 +332,7 @@ class Player:
         self.model.note_merges(self.model.unfinished())
         original = self._job(name).info
         copy = self.app.jobs.again(original.id)
-        if copy.created and self.model.is_sequential:
+        if copy.created:
             _check_copy(original, copy.info())
 
     @step
@@ -439,8 +425,6 @@ class Player:
         if verb == "cancel":
             model.note_merges(model.unfinished())
         action = self.app.bulk.undo(model.ids[name])
-        if not model.is_sequential:
-            return
         model.update(self.harness.list_jobs())
         for item in self.app.bulk.jobs(action.id, "undone", limit=500):
             if item.job is not None:

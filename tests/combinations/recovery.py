@@ -24,10 +24,10 @@ def recover(play: Player) -> None:
         play.app.queues[queue].resume()
         model.pauses.pop(("queue", queue), None)
     for customer in CUSTOMERS:
-        if any((kind, customer) in model.pauses for kind in ("customer", "throttle")) or not model.is_sequential:
+        if any((kind, customer) in model.pauses for kind in ("customer", "throttle")):
             play.resume_customer(customer)
     for limit in ("slots", "rate"):
-        if ("limit", limit) in model.pauses or not model.is_sequential:
+        if ("limit", limit) in model.pauses:
             play.resume_limit(limit)
     retried: set[str] = set()
     answered: set[tuple[str, int]] = set()

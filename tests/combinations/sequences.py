@@ -4,11 +4,9 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from random import Random
-from threading import Lock
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -28,7 +26,6 @@ from tests.store.invariants import check_invariants
 from tests.support.sqlite import BEGINNING
 
 LENGTH = 20
-THREADS = 3
 SHORTENING_SECONDS = 8
 """The processor time after which a failing sequence is reported without further shortening."""
 
@@ -39,12 +36,10 @@ class _PostgresClock(ManualClock):
     def __init__(self, bed: PostgresBed) -> None:
         super().__init__(BEGINNING)
         self._bed = bed
-        self._lock = Lock()
 
     def advance(self, us: int) -> None:
-        with self._lock:
-            super().advance(us)
-            self._bed.advance(us)
+        super().advance(us)
+        self._bed.advance(us)
 
 
 class Stage:
@@ -52,29 +47,23 @@ class Stage:
 
     def __init__(self, place: PostgresBed | Path) -> None:
         self._place = place
-        self._tasks = [Tasks(App("sqlite:///:memory:")) for _ in range(THREADS)]
+        self._tasks = Tasks(App("sqlite:///:memory:"))
         self.effects: Counter[str] = Counter()
         """How often each step and each option was accepted in all sequences, and how the jobs of each task ended."""
 
     @contextmanager
-    def players(self, threads: int = 1) -> Generator[list[Player]]:
-        """Yield players on an empty store. At the end of the block, recover and check the final state."""
+    def player(self) -> Generator[Player]:
+        """Yield a player on an empty store. At the end of the block, recover and check the final state."""
         with ExitStack() as stack:
             bed, clock = self._empty_store()
             stack.callback(bed.close)
-            model = Model(clock, is_sequential=threads == 1)
-            players: list[Player] = []
-            for tasks in self._tasks[:threads]:
-                tasks.model = model
-                harness = stack.enter_context(SteppedHarness(tasks.app, bed, clock))
-                players.append(Player(model, tasks, harness, lambda tasks=tasks: _own_transaction(bed, tasks)))
-            yield players
-            for play in players[1:]:
-                while play.open_runs:
-                    play.finish()
-            players[0].harness.maintain()
+            model = self._tasks.model = Model(clock)
+            harness = stack.enter_context(SteppedHarness(self._tasks.app, bed, clock))
+            player = Player(model, self._tasks, harness, lambda: _own_transaction(bed, self._tasks))
+            yield player
+            harness.maintain()
             check_invariants(bed)
-            recover(players[0])
+            recover(player)
             check_invariants(bed)
             self.effects += model.effects
             self.effects.update(f"{job.info.task} {job.info.state}" for job in model.jobs.values())
@@ -91,30 +80,16 @@ class Stage:
         """Run the sequence with this seed. Raises Violation with the shortest sequence that fails in the same way."""
         steps: list[Step] = []
         try:
-            with self.players() as (play,):
+            with self.player() as play:
                 _play_random_steps(play, StepSource(Random(seed), play.model), steps)
         except Exception as error:
             shortest = self._shorten(steps, _kind_of(error))
             trace = "\n    ".join(map(str, shortest))
             raise Violation(f"Seed {seed}: {self._failure_of(shortest) or error!r}\n    {trace}") from error
 
-    def run_in_threads(self, seed: int) -> None:
-        """Run a sequence in each of several threads on one store. The seed does not fix how they interleave."""
-        steps: list[list[Step]] = [[] for _ in range(THREADS)]
-        try:
-            with self.players(THREADS) as players, ThreadPoolExecutor(THREADS) as pool:
-                # The threads use the same features, so that their steps conflict.
-                sources = [StepSource(Random(seed), players[0].model, prefix) for prefix in "abc"]
-                for number, source in enumerate(sources):
-                    source.rng.seed(f"{seed} {number}")
-                list(pool.map(_play_random_steps, players, sources, steps))
-        except Exception as error:
-            traces = "\n".join("  thread:\n    " + "\n    ".join(map(str, thread)) for thread in steps)
-            raise Violation(f"Seed {seed} in threads: {error!r}\n{traces}") from error
-
     def _failure_of(self, steps: Sequence[Step]) -> Exception | None:
         try:
-            with self.players() as (play,):
+            with self.player() as play:
                 for step in steps:
                     _play(play, step)
         except Exception as error:

@@ -91,7 +91,7 @@ class Tasks:
         self.model.note_calls_of_flow(spec)
         for page in spec.get("starts", ()):
             (job,) = self.app.enqueue_many([self.call_of(page)])
-            if job.id == ctx.job_id and self.model.is_sequential:
+            if job.id == ctx.job_id:
                 self.model.report(f"{page['name']} was dropped as a duplicate of the job that enqueued it")
 
     def _run_flow(self, flow: Flow, name: str) -> str:
@@ -117,8 +117,6 @@ class Tasks:
 
     def _read_parents(self, ctx: Context) -> None:
         """Read what the job's parents have left, and report anything that has been removed."""
-        if not self.model.is_sequential:
-            return
         for parent in ctx.parents:
             try:
                 if parent.id in self.model.batches:

@@ -8,7 +8,7 @@ from tests.combinations.sequences import Stage
 
 
 def test_job_still_runs_after_a_duplicate_enqueue_assigns_it_a_tenant(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("second", task="limited", unique="key1", rerun=True, fair_by="{customer}"))
         play.work()
@@ -17,7 +17,7 @@ def test_job_still_runs_after_a_duplicate_enqueue_assigns_it_a_tenant(stage: Sta
 
 
 def test_replacing_a_job_does_not_block_later_jobs_with_its_order_key(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("head", unique="key1", order="line1"), call("next", order="line1"))
         play.enqueue(call("replacement", unique="key1", on_conflict="replace"))
         play.work()
@@ -26,7 +26,7 @@ def test_replacing_a_job_does_not_block_later_jobs_with_its_order_key(stage: Sta
 
 
 def test_ordered_job_is_not_left_waiting_for_an_already_cancelled_parent(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("parent"))
         play.cancel("parent")
         play.enqueue(call("child", order="line1", after=["parent"]), tx="app")
@@ -36,7 +36,7 @@ def test_ordered_job_is_not_left_waiting_for_an_already_cancelled_parent(stage: 
 
 
 def test_job_reassigned_to_another_customer_uses_the_limit_of_that_customer(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("merged", task="limited", customer="bob", unique="key1", rerun=True))
         play.enqueue(call("other", task="limited", customer="bob"))
@@ -45,7 +45,7 @@ def test_job_reassigned_to_another_customer_uses_the_limit_of_that_customer(stag
 
 
 def test_job_that_a_duplicate_changes_in_a_transaction_counts_once_against_its_rate(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", task="rated", unique="key1"))
         merged = call("merged", task="rated", customer="bob", unique="key1", rerun=True)
         play.enqueue(merged, call("other", task="rated", customer="cy"), tx="own")
@@ -58,7 +58,7 @@ def test_job_that_a_duplicate_changes_in_a_transaction_counts_once_against_its_r
 @pytest.mark.slow
 def test_deadlock_between_two_flows_is_broken_by_failing_one_job(stage: Stage):
     """The child of each flow needs the unique key of the other flow."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(
             call("first", task="flow", unique="key1", children=[call("child1", task="flow", unique="key2")]),
             call("second", task="flow", unique="key2", children=[call("child2", task="flow", unique="key1")]),
@@ -70,7 +70,7 @@ def test_deadlock_between_two_flows_is_broken_by_failing_one_job(stage: Stage):
 
 def test_retrying_a_dead_job_is_refused_if_it_would_deadlock_with_a_flow(stage: Stage):
     """The job would be queued behind a flow that has the same order key and waits for the job."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("failed", does="reject", order="line1", order_on_dead="continue"))
         child = call("child", after=["failed"], on_dep_failure="hold")
         play.enqueue(call("flow", task="flow", order="line1", children=[child]))
@@ -82,7 +82,7 @@ def test_retrying_a_dead_job_is_refused_if_it_would_deadlock_with_a_flow(stage: 
 
 @pytest.mark.slow
 def test_bulk_retry_does_not_create_a_deadlock_between_two_flows(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(*(call(key, does="reject", order=key, order_on_dead="continue") for key in ("line1", "line2")))
         for key, other in (("line1", "line2"), ("line2", "line1")):
             child = call(f"child {key}", after=[other], on_dep_failure="hold")
@@ -95,7 +95,7 @@ def test_bulk_retry_does_not_create_a_deadlock_between_two_flows(stage: Stage):
 
 @pytest.mark.slow
 def test_flow_retry_is_refused_if_it_would_deadlock_with_its_child_job(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         grandchild = call("grandchild", order="line1")
         play.enqueue(
             call("flow", task="flow", order="line1", children=[call("child", task="flow", children=[grandchild])])
@@ -111,7 +111,7 @@ def test_flow_retry_is_refused_if_it_would_deadlock_with_its_child_job(stage: St
 
 
 def test_cancelled_job_does_not_block_the_next_job_in_line(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("parent", queue="other"))
         play.enqueue(call("head", does="snooze", order="line1"))
         play.start()
@@ -121,7 +121,7 @@ def test_cancelled_job_does_not_block_the_next_job_in_line(stage: Stage):
 
 def test_flow_cannot_be_deleted_while_its_undo_job_is_waiting_to_start(stage: Stage):
     """The undo job waits for another job with the same order key."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("flow", task="flow", order="line1", order_on_dead="continue", does="fail", max_attempts=1))
         play.enqueue(call("next", order="line1", delay=20))
         play.work()
@@ -133,7 +133,7 @@ def test_flow_cannot_be_deleted_while_its_undo_job_is_waiting_to_start(stage: St
 
 def test_duplicate_enqueue_adds_its_dependencies_to_the_existing_job(stage: Stage):
     """The queue is shared fairly between tenants."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("tenant", fair_by="{customer}"), call("parent"))
         play.enqueue(call("first", unique="key1"), call("duplicate", unique="key1", after=["parent"]))
 
@@ -142,7 +142,7 @@ def test_duplicate_enqueue_adds_its_dependencies_to_the_existing_job(stage: Stag
 
 def test_duplicate_that_moves_a_job_to_another_queue_leaves_no_job_stuck(stage: Stage):
     """The other queue is shared fairly between tenants."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("tenant", queue="other", fair_by="{customer}"))
         play.enqueue(call("first", unique="key1"), call("plain"))
         play.enqueue(call("merged", queue="other", unique="key1", rerun=True))
@@ -155,7 +155,7 @@ def test_duplicate_that_moves_a_job_to_another_queue_leaves_no_job_stuck(stage: 
 @pytest.mark.slow
 def test_job_of_a_paused_customer_runs_once_it_is_moved_to_another_customer(stage: Stage):
     """Both calls use the same unique key, so the second updates the existing job."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", unique="key1"))
         play.hold_customer("ann")
         play.enqueue(call("same customer", unique="key1", rerun=True))
@@ -169,7 +169,7 @@ def test_job_of_a_paused_customer_runs_once_it_is_moved_to_another_customer(stag
 
 def test_undoing_a_bulk_cancel_merges_jobs_that_share_a_unique_key(stage: Stage):
     """The merged job has the tags of the newer job."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         newer = call("newer", unique="key1", tags={"colour": "red"}, after=["older"], on_dep_failure="run")
         play.enqueue(call("older", unique="key1"), newer)
         play.bulk("action", "cancel", queue="default")
@@ -183,7 +183,7 @@ def test_undoing_a_bulk_cancel_merges_jobs_that_share_a_unique_key(stage: Stage)
 def test_cancelling_a_job_does_not_hide_a_deadlock(stage: Stage, has_child: bool):
     """The first job is a flow whose child would have to run after the third job, so the child must be refused."""
     duplicate = {"task": "flow", "unique": "key1", "on_dep_failure": "run"}
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", children=[call("child", order="line1")], **duplicate))
         play.enqueue(call("head", order="line1", delay=20), call("second", after=["first"], **duplicate))
         play.enqueue(call("third", after=["second"], order="line1", **duplicate))
@@ -198,7 +198,7 @@ def test_cancelling_a_job_does_not_hide_a_deadlock(stage: Stage, has_child: bool
 def test_retry_is_refused_when_a_dependent_job_holds_the_same_unique_key(stage: Stage):
     """The dependent job now waits only for an earlier job with its order key."""
     after_first = {"order": "line1", "after": ["first"], "on_dep_failure": "run"}
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", does="reject", unique="key1"))
         play.enqueue(call("head", **after_first), call("duplicate", unique="key1", **after_first))
         play.work(1)
@@ -209,7 +209,7 @@ def test_retry_is_refused_when_a_dependent_job_holds_the_same_unique_key(stage: 
 
 def test_batch_counts_a_job_that_is_cancelled_while_being_enqueued(stage: Stage):
     """The batch's other job replaces a job on which the skipped job indirectly depends."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.batch("first", call("replaced", task="limited", unique="key1"))
         play.batch("second", call("between", after=["first"]))
         replacement = call("replacement", task="limited", unique="key1", on_conflict="replace")
@@ -222,7 +222,7 @@ def test_batch_counts_a_job_that_is_cancelled_while_being_enqueued(stage: Stage)
 @pytest.mark.parametrize("behind_another_job", [False, True])
 def test_dead_flow_can_be_undone_and_retried_while_another_job_waits_for_it(stage: Stage, behind_another_job: bool):
     """The waiting job has the same order key as the flow, so it must not get ahead of the undo."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("flow", task="flow", does="fail", order="line1", order_on_dead="continue"))
         flow = play.app.job(play.model.ids["flow"])
         while flow.state != "dead":
@@ -242,7 +242,7 @@ def test_dead_flow_can_be_undone_and_retried_while_another_job_waits_for_it(stag
 
 @pytest.mark.parametrize("does", ["sleep", "reject"])
 def test_rerunning_the_undo_job_of_a_flow_is_refused(stage: Stage, does: str):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("flow", task="flow", does=does))
         play.work()
         play.again("undo")
@@ -253,7 +253,7 @@ def test_rerunning_the_undo_job_of_a_flow_is_refused(stage: Stage, does: str):
 
 @pytest.mark.parametrize("parent", ["member", "batch"])
 def test_undoing_the_deletion_of_a_dead_job_also_restores_its_pruned_parent(stage: Stage, parent: str):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.batch("batch", call("member"))
         play.enqueue(call("child", does="reject", after=[parent]))
         play.work()
@@ -266,7 +266,7 @@ def test_undoing_the_deletion_of_a_dead_job_also_restores_its_pruned_parent(stag
 
 def test_job_that_has_accepted_a_failure_waits_for_the_retry_with_its_unique_key(stage: Stage):
     """Once `held` is cancelled, only the unique key keeps `last` from starting beside the retried job."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("first", does="reject", unique="key1"))
         play.start()
         play.enqueue(call("held", unique="key1", rerun=True, after=["first"], on_dep_failure="hold"))
@@ -282,7 +282,7 @@ def test_job_that_has_accepted_a_failure_waits_for_the_retry_with_its_unique_key
 
 
 def test_head_of_a_line_can_be_retried_although_a_merged_duplicate_has_given_up_on_it(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("head", does="reject", unique="key1", order="line1"))
         play.enqueue(call("second", order="line1"), call("holder", unique="key1", after=["second"]))
         play.enqueue(call("last", unique="key1", after=["holder"]), call("merged", unique="key1", after=["head"]))
@@ -294,7 +294,7 @@ def test_head_of_a_line_can_be_retried_although_a_merged_duplicate_has_given_up_
 
 def test_two_dead_jobs_do_not_prevent_each_others_retry(stage: Stage):
     """The unique key of each dead job is held by a job that waits behind the other dead job."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("a", does="reject", unique="key1", order="line1"))
         play.enqueue(call("b", does="reject", unique="key2", order="line2"))
         play.work()
@@ -305,7 +305,7 @@ def test_two_dead_jobs_do_not_prevent_each_others_retry(stage: Stage):
 
 
 def test_restored_job_goes_ahead_of_its_own_descendant(stage: Stage):
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("head", does="reject", order="line1"), call("child", order="line1", after=["head"]))
         play.enqueue(call("grandchild", after=["child"]))
         play.work()
@@ -317,7 +317,7 @@ def test_restored_job_goes_ahead_of_its_own_descendant(stage: Stage):
 
 def test_retry_is_refused_if_a_restored_job_would_queue_behind_its_own_descendant(stage: Stage):
     """The job `retried` is older than `child`, but has joined the end of the line, behind `late`."""
-    with stage.players() as (play,):
+    with stage.player() as play:
         play.enqueue(call("retried", does="reject", order="line1", order_on_dead="continue"))
         play.enqueue(call("head", does="reject", order="line1"), call("child", order="line1", after=["head"]))
         play.enqueue(call("grandchild", after=["child"]))

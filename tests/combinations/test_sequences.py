@@ -58,9 +58,3 @@ def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stag
 def test_invariants_hold_for_a_larger_sample_of_random_operation_sequences(stage: Stage, first: int):
     for seed in range(first, first + 10):
         stage.run(seed)
-
-
-@pytest.mark.slow
-def test_random_operation_sequences_break_no_invariant_when_run_in_threads(postgres_stage: Stage):
-    for seed in range(3 * SCALE):
-        postgres_stage.run_in_threads(seed)

@@ -12,7 +12,6 @@ from relet.job.settlement import SettleAnswer
 from relet.maintain.tasks import BATCH
 from relet.records import JobInfo
 from relet.runtime.clock import DAY
-from relet.store.db.db_connection import Deadlocked
 from relet.store.port.page import FIRST_ID
 from relet.store.port.rows import JobFilter, JobRow
 from relet.testing.harness import Harness
@@ -34,11 +33,7 @@ class OpenRun(NamedTuple):
         return UUID(bytes=self.run.claim.job_id)
 
     def settle(self) -> SettleAnswer:
-        """Store the outcome. If PostgreSQL rolls the write back to end a deadlock, repeat it as a real worker does."""
-        try:
-            return self.worker.settle(self.run, self.outcome)
-        except Deadlocked:
-            return self.worker.settle(self.run, self.outcome)
+        return self.worker.settle(self.run, self.outcome)
 
 
 class SteppedHarness(Harness):

@@ -29,8 +29,8 @@ _NO_TIMEOUTS = b"set lock_timeout = 0; set statement_timeout = 0; set idle_in_tr
 _TIMEOUT_VALUE = re.compile(rb"(_timeout(?: = '?|', '))\d+")
 _LOCKS_OR_WRITES = re.compile(rb"insert|update|delete|share|enqueue_single")
 _APPLICATION_TABLE = re.compile(r"\s*(\w+) .*?\b(jobs_outbox|jobs_receipt|ledger)\b")
-_NOT_STEPS = ("select", "enqueue_single_exists", "savepoint", "release")
-"""The statements on a caller's connection that run only once in a process, or that no other connection can notice."""
+_NOT_STEPS = ("catalog_objects", "health_schema", "enqueue_single_exists", "select", "savepoint", "release")
+"""The statements that run only when a connection is new, or that no other connection can notice."""
 
 
 class Hooks:
@@ -70,7 +70,9 @@ class Hooks:
 
     def _step(self, connection: psycopg.Connection, name: str, *, has_inside: bool) -> AbstractContextManager[bool]:
         execution = self._execution_of(connection)
-        return execution.step(name, connection.pgconn, has_inside=has_inside) if execution else nullcontext(False)
+        if execution is None or name in _NOT_STEPS:
+            return nullcontext(False)
+        return execution.step(name, connection.pgconn, has_inside=has_inside)
 
     def _wait(self, original: Method, connection: psycopg.Connection, exchange: Any, *args: Any, **kwargs: Any) -> Any:
         """Drive one of psycopg's generators, which yield whenever they need the socket."""
@@ -126,8 +128,6 @@ class Hooks:
 
     def _execute_for_caller(self, original: Method, adapter: Any, sql: str, params: Any) -> Any:
         name = self._statement_names.get(sql) or sql.split(maxsplit=1)[0].lower()
-        if name in _NOT_STEPS:
-            return original(adapter, sql, params)
         connection = adapter._connection
         if isinstance(adapter, SqlalchemyConnection):
             connection = connection.connection.driver_connection

@@ -8,7 +8,8 @@ from tests.explorer.program import Pause
 MAX_PAUSES = 2
 """The most pauses of one operation, apart from those in the application. Few races need more."""
 APPLICATION_CHANCE = 0.6
-_UNRELATED = ("audit_", "insight_", "catalog_", "health_", "held_", "standby_", "session_now", "enqueue_closed")
+UNRELATED = ("audit_", "insight_", "health_", "held_", "standby_", "session_now", "enqueue_closed", "ran_add")
+"""The beginnings of the names of statements before which a pause would show nothing new."""
 _DECISIVE = ("commit", "turn", "enqueue_single", "insert_jobs_receipt", "delete_jobs_outbox", "inbox_lock")
 
 
@@ -36,6 +37,6 @@ class RandomPauses:
         if statement == APPLICATION:
             return APPLICATION_CHANCE
         subject = execution.previous_statement if statement == "commit" else statement
-        if subject.startswith(_UNRELATED) or len(execution.operation.pauses) >= MAX_PAUSES:
+        if subject.startswith(UNRELATED) or len(execution.operation.pauses) >= MAX_PAUSES:
             return 0
         return self._usual_chance * (5 if statement in _DECISIVE else 1)

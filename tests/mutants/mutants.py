@@ -166,7 +166,7 @@ STATEMENTS = (
     _postgres("promote_due", "order by run_at, job_id", "order by job_id"),
 )
 
-RACES = ("tests/store/interleavings",)
+RACES = ("tests/explorer/test_triples.py", "tests/store/interleavings")
 
 GATES = ("tests/store/contract/test_keyed_limits.py", "tests/rules/limits/test_keyed_limits.py")
 

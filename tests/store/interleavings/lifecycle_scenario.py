@@ -177,35 +177,6 @@ CORE = (
 )
 """The operations that are always raced against each other. The rest run only at a larger `RELET_TEST_SCALE`."""
 
-TRIPLES = (
-    ("cancel the held", "turn", "live leaves"),
-    ("cancel the held", "turn", "reclaim what lapsed"),
-    *(
-        (mine, back, out)
-        for mine in ("enqueue replace running", "enqueue debounce running", "cancel the running")
-        for back in ("release", "leave")
-        for out in ("claim", "cancel the running")
-    ),
-    *(
-        (mine, "retry the dead", "claim")
-        for mine in ("enqueue replace dead", "enqueue debounce dead", "delete the dead")
-    ),
-    *(
-        (mine, "promote", "claim")
-        for mine in (
-            "enqueue replace scheduled",
-            "enqueue debounce scheduled",
-            "cancel the scheduled",
-            "hurry the scheduled",
-        )
-    ),
-)
-"""Races of three operations.
-
-In some, an operation waits for a second one and is overtaken by a third. In others, a job is requeued and taken again
-between two reads of the first operation.
-"""
-
 _COUNTERS = "epoch, attempt, crashes, suspicions, releases"
 VIEWS = (
     f"select 'scheduled', job_id, {_COUNTERS} from relet.scheduled",

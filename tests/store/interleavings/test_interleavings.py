@@ -13,7 +13,7 @@ import pytest
 from relet.errors import Contended, UniqueConflict
 from relet.store.port.page import FIRST_ID
 from tests.store.beds import PostgresBed
-from tests.store.interleavings.lifecycle_scenario import CORE, OPERATIONS, TRIPLES, LifecycleScenario
+from tests.store.interleavings.lifecycle_scenario import CORE, OPERATIONS, LifecycleScenario
 from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scenario import scenario_fixture
 from tests.store.interleavings.stepping import Interruption, Stepper, attempt, interleave, other
@@ -128,33 +128,6 @@ def test_operations_racing_on_two_cluster_nodes_give_the_same_result_as_running_
     with closing(ClusterBed()) as bed:
         scene = LifecycleScenario(bed)
         assert faults(scene, Stepper(scene.mine), mine, PLAYED[PLAYED.index(mine) - 1]) == []
-
-
-def triple_faults(scene: LifecycleScenario, stepper: Stepper, operations: tuple[str, str, str], gap: int) -> list[str]:
-    """Run the second operation before each statement of the first, and the third `gap` statements later.
-
-    Return a description of each broken invariant.
-    """
-    mine, *others = (partial(OPERATIONS[operation], scene.stage) for operation in operations)
-    found: list[str] = []
-    for place in range(60):
-        happenings = [Interruption(place, scene.theirs, others[0]), Interruption(place + gap, scene.third, others[1])]
-        scene.again()
-        if interleave(scene.bed, stepper, scene.mine, mine, happenings, REFUSALS) is None:
-            break
-        try:
-            check_invariants(scene.bed)
-        except AssertionError as error:
-            found.append(f"{operations} at {place} and {place + gap}: {error}")
-    return found
-
-
-@pytest.mark.repeats("gap")
-@pytest.mark.parametrize("gap", [0, 1, 2] if SCALE == 1 else range(12))
-def test_three_concurrent_operations_leave_the_database_consistent(scene: LifecycleScenario, gap: int):
-    stepper = Stepper(scene.mine)
-
-    assert [fault for operations in TRIPLES for fault in triple_faults(scene, stepper, operations, gap)] == []
 
 
 @pytest.fixture
