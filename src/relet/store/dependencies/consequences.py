@@ -20,6 +20,8 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -29,12 +31,14 @@ from relet.job.settlement import Settle
 from relet.job.state import State
 from relet.job.stored_texts import DEPENDENCY_IS_DEAD, DEPENDENCY_SKIPPED
 from relet.rules.monitoring.run_stats import RunResult
-from relet.rules.schedules.firing import RECHECK_DELAY_US
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies import order_keys, undo_keys
-from relet.store.dependencies.next_runs import keep_behind_duplicates, keep_behind_other_runs
+from relet.store.dependencies.deferred_ends import defer_batch_update, update_schedule
+from relet.store.dependencies.next_runs import keep_behind_duplicates, keep_behind_other_runs, lock_unless_busy
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
+from relet.store.port.isolation import NO_LIMIT
+from relet.store.port.page import FIRST_ID
 from relet.store.port.values import LimitPause
 
 FAILED = "failed"
@@ -64,12 +68,6 @@ FAILURE = "failure"
 
 It is sent as soon as one job in the batch fails. Only those callbacks receive it, and there are usually few of them.
 """
-
-_SCHEDULE_STATEMENTS = {
-    State.SUCCEEDED: "schedule_succeeded",
-    State.DEAD: "schedule_failed",
-    State.CANCELLED: "schedule_cancelled",
-}
 
 CONSEQUENCE_FLAGS = int(
     Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO | Flag.REPORTS_END
@@ -247,20 +245,23 @@ def notify_children(
 
     - `outcomes`: how each job or batch ended, by id.
     - `failing`: unfinished batches in which a job has failed.
-    - `fan_out`: limits how many dependent jobs are handled now. Later transactions handle the rest.
+    - `fan_out`: limits how many dependent jobs are handled now. Later transactions handle the rest, and also the
+      jobs that are busy (see `lock_unless_busy`).
 
     Returns the jobs that the caller must process further:
     - all cancelled jobs;
     - unblocked jobs that are subject to a concurrency limit, a rate limit or fair sharing among tenants.
     """
-    waiting, unfinished_parents = yield from (fan_out or ChildFanOut()).take_chunk(outcomes, failing)
+    waiting = yield from (fan_out or ChildFanOut()).take_chunk(outcomes, failing)
     if not waiting:
         return []
-    flags = yield from lock_children(child for child, _ in waiting)
-    ended = [{"parent_id": p, "outcome": outcomes[p]} for p in sorted(outcomes) if p not in unfinished_parents]
-    edges = yield SqlStep("edge_end", ended, fetch=True)
-    edges += yield from record_outcomes([(child, p, outcomes[p]) for child, p in waiting if p in unfinished_parents])
-    edges += yield from _fetch("edge_fail", "parent_id", sorted(failing))
+    flags, busy = yield from lock_unless_busy(child for child, _ in waiting)
+    if passed_over := sorted({parent for child, parent in waiting if child in busy}):
+        cursors = [{"parent_id": p, "past": FIRST_ID, "outcome": outcomes[p]} for p in passed_over if p in outcomes]
+        yield SqlStep("fan_out_restart", cursors)
+        yield from defer_batch_update(batch for batch in passed_over if batch not in outcomes)
+    # A child that was committed since the chunk was read is unresolved, and finds the outcome by itself.
+    edges = yield from record_outcomes((child, p, outcomes.get(p, FAILED)) for child, p in waiting if child not in busy)
     return (yield from apply_ended_edges(edges, flags))
 
 
@@ -286,7 +287,8 @@ def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> SqlS
 def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScript[list[Moved]]:
     """Unblock or cancel child jobs, now that the parent jobs that they depend on have ended.
 
-    `edges` lists the dependencies as (child, parent, required outcome, actual outcome).
+    `edges` lists the dependencies as (child, parent, required outcome, actual outcome). `flags` has the children that
+    are still waiting, which the caller must have locked.
 
     Returns the children that the caller must process further:
 
@@ -296,21 +298,30 @@ def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScrip
     if not edges:
         return []
     done = Counter(child for child, *_ in edges)
-    late = done.keys() - flags.keys()
-    # The caller has locked the dependent jobs, but another transaction may have added more since then.
-    if late:
-        flags = flags | (yield from lock_children(late))
     failed = {child: (parent, outcome) for child, parent, need, outcome in edges if not satisfied(need, outcome)}
     merged = sorted(child for child in failed if flags.get(child, 0) & Flag.MERGED)
     # A merged job stands for several enqueue calls with the same unique key, each with its own dependencies.
     # Keep the job if at least one of those calls has no failed dependency.
     for (child,) in (yield from _fetch("edge_has_viable_call", "job_id", merged)):
         del failed[child]
+    for child in (yield from _postpone_skips(edges, sorted(failed.keys() & flags.keys()))):
+        del failed[child], done[child]
     still_viable = [child for child in sorted(done) if child in flags and child not in failed]
     rows = [{"job_id": child, "done": done[child]} for child in still_viable]
     counted = yield SqlStep("waiting_count", rows, fetch=True)
     free = yield from release_jobs({child: flags[child] for child, open_edges in counted if open_edges <= 0})
     return free + (yield from _skip({child: failed[child] for child in sorted(failed) if child in flags}, flags))
+
+
+def _postpone_skips(edges: Sequence[Row], children: Sequence[bytes]) -> SqlScript[set[bytes]]:
+    """Leave those of these children to dependency resolution that cannot be cancelled without waiting, and return them.
+
+    Cancelling a child closes all its edges. An application that replaces another of its parents keeps that edge locked.
+    """
+    busy = {child for (child,) in (yield from _fetch("edge_busy", "job_id", children))}
+    yield SqlStep("edge_open_again", [{"child_id": child, "parent_id": p} for child, p, *_ in edges if child in busy])
+    yield SqlStep("resolve_again_if_done", [{"job_id": child} for child in sorted(busy)])
+    return busy
 
 
 def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
@@ -443,10 +454,8 @@ def _update_schedules(fired: Sequence[Moved]) -> SqlScript[None]:
         return
     rows = [{"job_id": moved.job_id, "outcome": moved.to.value} for moved in sorted(fired)]
     firings = yield SqlStep("firing_end", rows, fetch=True)
-    for name, job_id, outcome in sorted(firings):
-        row = {"schedule": name, "job_id": job_id, "again_us": RECHECK_DELAY_US}
-        for statement in (_SCHEDULE_STATEMENTS[State(outcome)], "schedule_replace"):
-            yield SqlStep(statement, [row])
+    for name, runs in groupby(sorted(firings), itemgetter(0)):
+        yield from update_schedule(name, [(job_id, outcome) for _, job_id, outcome in runs])
 
 
 def close_batches(batches: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
@@ -490,22 +499,23 @@ class ChildFanOut:
     def __init__(self) -> None:
         self._remaining = MAX_CHILDREN_NOTIFIED
 
-    def take_chunk(
-        self, outcomes: Mapping[bytes, str], failing: Collection[bytes]
-    ) -> SqlScript[tuple[list[Row], set[bytes]]]:
+    def take_chunk(self, outcomes: Mapping[bytes, str], failing: Collection[bytes]) -> SqlScript[list[Row]]:
         """Choose which dependent jobs this transaction updates, now that the jobs that they waited for have ended.
 
         There may be too many for one transaction. In that case, this saves where it stopped, and a later transaction
         continues from there.
 
-        Returns the chosen jobs as (dependent job, ended job), and the ended jobs that have more dependent jobs left.
+        Returns the chosen jobs as (dependent job, ended job).
         """
         ends = {**outcomes, **dict.fromkeys(failing, FAILURE)}
-        rows = [{"parent_id": p, "outcome": ends[p], "most": self._remaining + 1} for p in sorted(ends)]
+        rows = [
+            {"parent_id": p, "outcome": ends[p], "most": NO_LIMIT if p in failing else self._remaining + 1}
+            for p in sorted(ends)
+        ]
         edges = yield SqlStep("edge_children", rows, fetch=True)
         if len(edges) <= self._remaining:
             self._remaining -= len(edges)
-            return edges, set()
+            return edges
         chunk = self._first_chunk(edges, failing)
         self._remaining = max(0, self._remaining - len(chunk))
         past = {parent: bytes(16) for _, parent in edges} | {parent: child for child, parent in chunk}
@@ -516,7 +526,7 @@ class ChildFanOut:
             {"parent_id": p, "past": past[p], "outcome": ends[p]} for p in sorted(unfinished)
         ]
         yield SqlStep("fan_out_add", cursors)
-        return chunk, unfinished
+        return chunk
 
     def _first_chunk(self, edges: list[Row], failing: Collection[bytes]) -> list[Row]:
         """Choose which dependent jobs to update now, when there are too many for one transaction.

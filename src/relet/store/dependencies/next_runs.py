@@ -30,6 +30,7 @@ import msgspec
 from relet.job.job import ParentEnd
 from relet.job.stored_texts import DUE
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
+from relet.store.dependencies.key_locks import lock_free_keys, lock_keys
 from relet.store.dependencies.stored_keys import base_key, key_range, next_key
 from relet.store.dependencies.waits import waits_for, waits_for_dead_job
 
@@ -43,6 +44,18 @@ def edge_params(
     parent.
     """
     return {"child_id": child, "parent_id": parent, "place": place, "need": need.value, "hold": int(hold)}
+
+
+def lock_unless_busy(job_ids: Iterable[bytes]) -> SqlScript[tuple[dict[bytes, int], set[bytes]]]:
+    """Lock those of these jobs that are in the state `waiting`. Return their flags by id, and the ids of the busy jobs.
+
+    A job is busy if it has a unique key and another transaction has locked it. That may be an application's, which has
+    enqueued a duplicate and can stay open for long. Any other job is locked only briefly, and is waited for.
+    """
+    rows = [{"job_id": job_id} for job_id in sorted(set(job_ids))]
+    flags = {row[0]: row[1] for row in (yield SqlStep("waiting_lock_unless_busy", rows, fetch=True))}
+    busy = yield SqlStep("waiting_exists", [row for row in rows if row["job_id"] not in flags], fetch=True)
+    return flags, {job_id for (job_id,) in busy}
 
 
 def keep_behind_duplicates(job_ids: Iterable[bytes]) -> SqlScript[set[bytes]]:
@@ -59,11 +72,11 @@ def keep_behind_duplicates(job_ids: Iterable[bytes]) -> SqlScript[set[bytes]]:
     keys = yield SqlStep("unique_key_of", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     unseen_runs = yield SqlStep("unique_later_runs", [_key_params(*row) for row in keys], fetch=True)
     # Lock the waiting jobs that share a unique key, so that two transactions cannot make them wait for each other.
-    yield SqlStep("waiting_lock", [{"job_id": run} for run in sorted({run for _, run in unseen_runs})], fetch=True)
+    _, busy = yield from lock_unless_busy(run for _, run in unseen_runs)
     with_unseen_runs = {job_id for job_id, _ in unseen_runs}
-    delayed: set[bytes] = set()
+    delayed = {job_id for job_id, run in unseen_runs if run in busy}
     for job_id, task, key in keys:
-        if key != base_key(key) or job_id in with_unseen_runs:
+        if job_id not in delayed and (key != base_key(key) or job_id in with_unseen_runs):
             delayed |= yield from _wait_for_duplicates(job_id, task, key)
     yield SqlStep("resolve_again", [{"job_id": job_id} for job_id in sorted(delayed)])
     return delayed
@@ -111,6 +124,11 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     There is one exception. If the newer job is itself waiting for the dead job, neither could ever run. The dead job
     then gets the key, and all newer jobs run after it, even those that have already accepted its failure.
     """
+    if not (yield from lock_free_keys([(task, key)])):
+        runs = yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)
+        if runs and not (yield from waits_for_dead_job(runs[0][0], job_id)):
+            return runs[-1][0]
+        yield from lock_keys([(task, key)])
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key
     runs = yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)

@@ -46,7 +46,8 @@ from relet.store.dependencies.consequences import (
     record_outcomes,
     release_jobs,
 )
-from relet.store.dependencies.next_runs import serialize_next_runs
+from relet.store.dependencies.deferred_ends import BATCH_NOTES, SCHEDULE_NOTES, update_schedule
+from relet.store.dependencies.next_runs import lock_unless_busy, serialize_next_runs
 from relet.store.dependencies.stored_keys import base_key
 from relet.store.limits.keyed_limits import free_marked
 from relet.store.port.isolation import Selection
@@ -128,26 +129,20 @@ class DependencyMethods(StoreMethods):
     def continue_fan_out(self) -> bool:
         """Update the next chunk of jobs that were waiting for a job or batch that has now finished.
 
-        A job or batch with very many dependent jobs needs several calls. Returns False if there is nothing left to
-        update.
+        A job or batch with very many dependent jobs needs several calls. This also catches up on the jobs, batches and
+        schedules that were passed over because of an application's transaction. Returns False if there is nothing that
+        can be updated now.
         """
-        return self.isolation.with_fallback(
-            "notify children", self._notify_next_children, self._notify_children_by_parent
-        )
-
-    def _notify_next_children(self) -> bool:
-        with self._db.write() as tx:
-            cursors = tx.all("fan_out_next")
-            for parent, outcome, past in cursors:
-                _notify_chunk(tx, parent, outcome, past, Selection(MAX_CHILDREN_NOTIFIED))
-            return bool(cursors)
-
-    def _notify_children_by_parent(self) -> bool:
+        with self._db.read() as tx:
+            notes = tx.all("deferred_keys")
+            parents = tx.all("fan_out_parents")
         progress: list[bool] = []
-        for (parent,) in self._read_rows("isolated_fan_outs"):
-            progress += self._write_batch(
-                f"children of {id_text(parent)}", partial(_notify_selected_children, parent), MAX_CHILDREN_NOTIFIED
-            )
+        for (key,) in notes:
+            progress += self._write_batch(key, partial(_apply_notes, key))
+        for (parent,) in parents:
+            notify = partial(_notify_selected_children, parent)
+            if any(self._write_batch(f"children of {id_text(parent)}", notify, MAX_CHILDREN_NOTIFIED)):
+                return True
         return any(progress)
 
     def verify_waiting(self, after: bytes, limit: int) -> VerifyResult:
@@ -217,7 +212,8 @@ def _bring_forward(parents: Sequence[bytes], tx: Tx, selection: Selection) -> No
 def _repair_waiting(job_ids: Sequence[bytes], tx: Tx, selection: Selection) -> list[bytes]:
     selected = selection.take(sorted(job_ids), "job")
     if selected:
-        run_script(tx, lock_children(selected))
+        _, busy = run_script(tx, lock_unless_busy(selected))
+        selected = [job_id for job_id in selected if job_id not in busy]
         tx.many("repair_edge_count", [{"job_id": job_id} for job_id in selected])
         _resolve_jobs(tx, selected)
     return selected
@@ -232,44 +228,70 @@ def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> Non
     with db.read() as tx:
         unfinished = tx.each("fan_out_exists", [{"parent_id": parent} for parent in parents])
     for (parent,) in sorted(set(unfinished)):
-        more = True
-        while more:
+        while True:
             with db.write() as tx:
                 cursors = tx.all("fan_out_lock", parent_id=parent)
-                more = any(
-                    _notify_chunk(tx, parent, outcome, past, Selection(MAX_CHILDREN_NOTIFIED))
-                    for _, outcome, past in cursors
-                )
+                if not cursors:
+                    break
+                busy = _notify_chunk(tx, cursors[0], Selection(MAX_CHILDREN_NOTIFIED)).busy
+            if busy:  # Wait while holding no other lock, which a worker might need.
+                with db.write() as tx:
+                    run_script(tx, lock_children([min(busy)]))
 
 
 def _notify_selected_children(parent: bytes, tx: Tx, selection: Selection) -> bool:
-    """Tell the jobs that depend on `parent` that it has ended. Return whether any job was updated.
+    """Tell the next jobs that depend on `parent` that it has ended. Return whether that has made progress.
 
-    This is the fallback after an error. `selection` leaves out any job whose update keeps failing, so that one bad job
-    does not block the rest.
+    `selection` leaves out any job whose update keeps failing, so that one bad job does not block the rest.
     """
-    for _, outcome, past in tx.all("isolated_fan_out", parent_id=parent):
-        _notify_chunk(tx, parent, outcome, past, selection)
-    return bool(selection.taken)
+    cursors = tx.all("fan_out_try_lock", parent_id=parent)
+    return bool(cursors) and _notify_chunk(tx, cursors[0], selection).has_progressed
 
 
-def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: Selection) -> bool:
-    """Tell the jobs that depend on `parent` how it ended, one chunk of jobs per call.
+class _ChunkResult(NamedTuple):
+    has_progressed: bool
+    busy: set[bytes]
 
-    `past` is the last job id of the previous chunk. Returns True if another call is needed.
-    """
-    rows = tx.all("fan_out_children", parent_id=parent, outcome=outcome, past=past, limit=selection.read_limit)
-    children = [child for (child,) in selection.take(rows, "job")]
-    more = len(rows) == selection.read_limit or not selection.took_all
-    if not more:
+
+def _notify_chunk(tx: Tx, cursor: Row, selection: Selection) -> _ChunkResult:
+    """Tell the next chunk of jobs how their parent has ended. `cursor` is the parent's locked row of `crowd`."""
+    parent, outcome, past = cursor
+    busy: set[bytes] = set()
+    read_chunk = partial(tx.all, "fan_out_children", parent_id=parent, outcome=outcome, limit=selection.read_limit)
+    while True:
+        rows = read_chunk(past=past)
+        children = [child for (child,) in selection.take(rows, "job")]
+        flags, newly_busy = run_script(tx, lock_unless_busy(children))
+        busy |= newly_busy
+        if not children or len(newly_busy) < len(children):
+            break
+        past = children[-1]
+    # If any job was left out, do not move past this chunk, so that a later call reads that job again.
+    is_complete = selection.took_all and not busy
+    if is_complete and len(rows) < selection.read_limit:
         tx.run("fan_out_delete", parent_id=parent)
-    # If any job was skipped, do not move past this chunk, so that a later call reads that job again.
-    elif selection.took_all:
+    elif is_complete:
         tx.run("fan_out_advance", parent_id=parent, past=children[-1])
-    flags = run_script(tx, lock_children(children))
-    edges = run_script(tx, record_outcomes([(child, parent, outcome) for child in children]))
+    edges = run_script(tx, record_outcomes((child, parent, outcome) for child in children if child not in busy))
     run_script(tx, consequences(run_script(tx, apply_ended_edges(edges, flags))))
-    return more
+    return _ChunkResult(is_complete or read_chunk(past=past) != rows, busy)
+
+
+def _apply_notes(key: str, tx: Tx, _selection: Selection) -> bool:
+    """Update the schedule or batch whose notes have this key. Return False if that has to be tried again."""
+    if key.startswith(SCHEDULE_NOTES):
+        return run_script(tx, update_schedule(key.removeprefix(SCHEDULE_NOTES)))
+    batch = bytes.fromhex(key.removeprefix(BATCH_NOTES))
+    exists = _for_each_parent(tx, "parent_lock_batch", [batch])
+    if not (tx.all("deferred_take", key=key) and exists):
+        return True
+    # Count the members instead of the notes, because an older worker may have repaired the batch meanwhile.
+    ((live, _, _, counted),) = tx.all("repair_count_members", batch_id=batch)
+    replaced = counted - live
+    tx.all("batch_count", batch_id=batch, done=replaced, succeeded=0, dead=0, cancelled=replaced)
+    closed = run_script(tx, close_batches([batch]))
+    run_script(tx, consequences(run_script(tx, notify_children(closed, () if closed else [batch]))))
+    return not tx.all("adapter_key_exists", key=key)
 
 
 def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[bytes]]:
@@ -328,6 +350,8 @@ def _has_uncommitted_duplicate(tx: Tx, job_id: bytes, task: str, key: str) -> bo
     1. Job A is running. One transaction enqueues job B (`job_id`) with the same key, to run after A.
     2. A finishes before B is committed, so the key looks free.
     3. A second transaction takes the key for job C. B must now wait for C.
+
+    That takes a producer of 0.6.0 or earlier, which does not lock the key, or a transaction with an old snapshot.
     """
     params = {"task": task, "key": base_key(key)}
     if key == params["key"] or tx.all("unique_holder", **params):
@@ -401,7 +425,7 @@ def _recount_batch(tx: Tx, batch: bytes) -> bool:
     if not tx.all("repair_lock_batch", batch_id=batch):
         return False
     live, dead, cancelled, counted = tx.all("repair_count_members", batch_id=batch)[0]
-    if live == counted and live > 0:
+    if (live == counted and live > 0) or tx.all("adapter_key_exists", key=BATCH_NOTES + batch.hex()):
         return False
     tx.run("repair_batch_counts", batch_id=batch, done=live, dead=dead, cancelled=cancelled)
     if closed := run_script(tx, close_batches([batch])):

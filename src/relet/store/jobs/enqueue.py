@@ -28,7 +28,7 @@ from relet.store.dependencies import order_keys
 from relet.store.dependencies.waits import waits_for
 from relet.store.flows.admission import admits_flow
 from relet.store.jobs.insert_params import batch_params, edge_params_of, job_params, waiting_params
-from relet.store.jobs.unique import enqueue_unique, flow_deadlock_error, needs_resolving
+from relet.store.jobs.unique import drop_or_refuse, enqueue_unique, flow_deadlock_error, lock_keys_of, needs_resolving
 from relet.store.limits.shares import free_shared, has_share, mark_shared
 from relet.store.port.values import Enqueued
 
@@ -73,11 +73,16 @@ def _write_jobs(
     ordered = topological_order(jobs) if any(map(starts_waiting, jobs)) else jobs
     plain = [job for job in jobs if job.options.unique is None and not starts_waiting(job)]
     unique = _unique_jobs_to_write_first(ordered)
+    kept = yield from lock_keys_of(jobs)
     if plain:
         yield from _write_plain_jobs(plain)
     answers = {job.id: Enqueued(job.id, True) for job in plain}
+    for job in jobs:
+        if job.id in kept:
+            answers[job.id] = yield from drop_or_refuse(job, kept[job.id])
     for job in unique:
-        answers[job.id] = yield from enqueue_unique(job)
+        if job.id not in kept:
+            answers[job.id] = yield from enqueue_unique(job, external=external)
     yield from _write_remaining(ordered, batches, answers, _replaced_within_call(unique), external=external)
     return answers
 
@@ -90,8 +95,23 @@ def enqueue_in(
     return run_script(tx, enqueue_script(stored, batches, flow_id=flow_id))
 
 
+def lock_keys_ahead(tx: Tx, jobs: Sequence[NewJob]) -> None:
+    """Lock the idempotency keys and unique keys of jobs that this transaction may enqueue later.
+
+    An application may hold a key for long, so wait for it before locking anything that a worker needs.
+    """
+    # An idempotency key stays locked if it is stored for an unused id, and deleted again.
+    stand_ins = [replace(job, id=job.id[::-1]) for job in jobs if job.idempotency_key is not None]
+    repeats = run_script(tx, take_keys(stand_ins))
+    if stand_ins:
+        tx.many("erase_idempotency_keys", [{"job_id": job.id} for job in stand_ins])
+    run_script(tx, lock_keys_of([job for job in jobs if job.id[::-1] not in repeats]))
+
+
 def _unique_jobs_to_write_first(jobs: Sequence[NewJob]) -> list[NewJob]:
-    """Return the unique jobs that need not wait, sorted by key so that two enqueues cannot deadlock.
+    """Return the unique jobs that need not wait, sorted by key.
+
+    Producers of 0.6.0 and earlier take no key locks, so only this order keeps them from deadlocking with this call.
 
     Jobs that must wait are written later. So is a duplicate that follows such a job, or it would take the key first.
     """
@@ -154,7 +174,9 @@ def _write_remaining(
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
-            answers[job.id] = yield from _write_waiting_job(key_owners.with_actual_parents(job), position)
+            answers[job.id] = yield from _write_waiting_job(
+                key_owners.with_actual_parents(job), position, external=external
+            )
             if job.on_conflict == "replace" and answers[job.id].created:
                 replaced |= yield from _parents_replaced_by(job, parents_by_key.get(key_of(job), ()), answers)
         if job.is_parent and job.options.unique is not None:
@@ -290,11 +312,11 @@ class KeyOwners:
                 yield answer.job_id
 
 
-def _write_waiting_job(job: NewJob, position: int) -> SqlScript[Enqueued]:
+def _write_waiting_job(job: NewJob, position: int, *, external: bool) -> SqlScript[Enqueued]:
     # Store the job as waiting, without checking yet whether it can run.
     # Its limits and dependencies, which may be jobs from earlier enqueues, are checked after the commit.
     if job.options.unique is not None:
-        return (yield from enqueue_unique(job, position))
+        return (yield from enqueue_unique(job, position, external=external))
     params = waiting_params(job, position)
     yield SqlStep("enqueue_job", [params])
     yield SqlStep("enqueue_waiting", [params])

@@ -48,17 +48,20 @@ def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tup
     return write_records(tx, session_id, [StepRecord(record.epoch, done)])[0], answers
 
 
-def rerun_if_unread(tx: Tx, row: StepRow, last_keys: Mapping[str, str], rerun: NewJob) -> list[Enqueued]:
-    """Enqueue `rerun` if an event follows one of the waits in `last_keys`. A waiting rerun takes its place.
+def has_unread_events(tx: Tx, row: StepRow, last_keys: Mapping[str, str]) -> bool:
+    """Return whether an event follows one of the flow's waits in `last_keys`."""
+    waits = [wait_params((row.job_id, row.round, name, key)) for name, key in last_keys.items()]
+    return bool(tx.each("mailbox_has_unread", waits))
+
+
+def ensure_rerun(tx: Tx, row: StepRow, rerun: NewJob) -> list[Enqueued]:
+    """Enqueue `rerun`, whose key the caller has locked. A waiting rerun takes its place.
 
     This gives a unique flow a rerun for the events that its `flow.each` loops leave unread. A sender enqueues the flow
     with `rerun=True` for each message. If the flow has not started, these enqueues are merged, and only counted. They
     get their runs after all if the flow leaves its loop early. Each rerun takes over the rest of the count, so a flow
     never runs more often than it was enqueued.
     """
-    waits = [wait_params((row.job_id, row.round, name, key)) for name, key in last_keys.items()]
-    if not tx.each("mailbox_has_unread", waits):
-        return []
     count = rerun.options.merged_reruns + 1
     # A flow that is replayed after a crash must not pass its count on twice.
     _add_to_count(tx, row.job_id, -count)

@@ -23,7 +23,7 @@ from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in, run_script
 from relet.store.dependencies.consequences import record_notify_events, record_uncounted
-from relet.store.jobs.enqueue import enqueue_in, save_aliases
+from relet.store.jobs.enqueue import enqueue_in, lock_keys_ahead, save_aliases
 from relet.store.jobs.insert_params import job_params
 from relet.store.port.inbox import (
     MAX_BATCH_BYTES,
@@ -219,6 +219,8 @@ class OutboxMethods(StoreMethods):
                 return False
             now = now_in(tx)
             new = [_dated(entries[token], now) for token in _record_tokens(tx, entries)]
+            if any(entry.event for entry in new):  # The events split the jobs into several enqueues.
+                lock_keys_ahead(tx, [job for entry in new for job in entry.jobs])
             for event, group in groupby(new, lambda entry: entry.event):
                 if event is None:
                     calls = list(group)

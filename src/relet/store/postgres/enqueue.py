@@ -9,7 +9,7 @@ import msgspec
 
 from relet.job.dependencies import has_all_parents_in, topological_order
 from relet.job.job import Flag, NewBatch, NewJob
-from relet.job.unique_conflict import ConflictAction, choose_action, key_of
+from relet.job.unique_conflict import KeyHolder, key_of
 from relet.store.db.db_connection import Row, run_script
 from relet.store.db.statements import load
 from relet.store.dependencies import order_keys
@@ -30,7 +30,7 @@ from relet.store.jobs.insert_params import (
     group_by_flags,
     job_params,
 )
-from relet.store.jobs.unique import NeedsResolving, holder_of, unique_key_params
+from relet.store.jobs.unique import NeedsResolving, drop_or_refuse, lock_keys_of
 from relet.store.jobs.unique import enqueue_unique as script
 from relet.store.limits.shares import group_by_tenant, has_share, mark_shared, tenant_job_of
 from relet.store.port.values import Enqueued
@@ -303,20 +303,15 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     Returns the enqueue results by job id, and the ids of the jobs that the caller must not insert. May raise Refused.
     """
     known: set[bytes] = {row[0] for row in tx.all("bulk_known", new_ids=ids([job.id for job in jobs]))}
-    takers = _first_of_each_key(job for job in jobs if job.id not in known)
-    rows = tx.all(
-        "bulk_take",
-        scope_texts=texts([job.task for job in takers]),
-        key_texts=texts([job.options.unique for job in takers]),
-        new_ids=ids([job.id for job in takers]),
-    )
+    kept = run_script(tx, lock_keys_of([job for job in jobs if job.id not in known]))
+    takers = _first_of_each_key(job for job in jobs if job.id not in known and job.id not in kept)
+    rows = tx.each("bulk_take", [{"scope": job.task, "key": job.options.unique, "new_id": job.id} for job in takers])
     holders: dict[tuple[str, str], bytes | None] = {(scope, key): job_id for scope, key, job_id in rows}
     answers: dict[bytes, Enqueued] = {}
     conflicting: list[NewJob] = []
-    taker_ids = {job.id for job in takers}
     for job in sorted(jobs, key=key_of):
         holder = job.id if job.id in known else holders.get(key_of(job))
-        if holder is not None and (holder == job.id or holder in taker_ids):
+        if holder is not None:
             answers[job.id] = Enqueued(holder, holder == job.id)
         else:
             conflicting.append(job)
@@ -331,28 +326,26 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     checked = {job.queue for job in winners}
     fair_queues = run_script(tx, check_queues_open([job for job in jobs if job.queue not in checked]))
     if conflicting:
-        answers |= _resolve_key_conflicts(tx, mark_shared(conflicting, fair_queues))
+        answers |= _resolve_key_conflicts(tx, mark_shared(conflicting, fair_queues), kept)
     return answers, known | {job.id for job in conflicting}
 
 
-def _resolve_key_conflicts(tx: PostgresTx, jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
+def _resolve_key_conflicts(
+    tx: PostgresTx, jobs: Sequence[NewJob], kept: Mapping[bytes, KeyHolder]
+) -> dict[bytes, Enqueued]:
     """Return the enqueue results for jobs whose unique keys are already held by other jobs.
 
-    Usually no new job is created, and the result refers to the existing job.
+    Usually no new job is created, and the result refers to the existing job. `kept` comes from `lock_keys_of`.
 
     Raises NeedsGeneralRoute for a duplicate with dependencies, or for one with an order key that is not simply dropped.
     Handling those can create a dependency cycle, for which only the general route checks.
     """
     if any(job.after for job in jobs):
         raise NeedsGeneralRoute
-    holders = {
-        row[0]: holder_of(row) for row in tx.each("unique_holder_state", [unique_key_params(job) for job in jobs])
-    }
     answers: dict[bytes, Enqueued] = {}
     for job in jobs:
-        holder = holders.get(job.id)
-        if holder is not None and choose_action(job, holder) is ConflictAction.KEEP:
-            answers[job.id] = Enqueued(holder.job_id, False)
+        if job.id in kept:
+            answers[job.id] = run_script(tx, drop_or_refuse(job, kept[job.id]))
             continue
         if job.options.order is not None:
             raise NeedsGeneralRoute

@@ -1627,6 +1627,75 @@ begin
     decided := true;
 end $$;
 
+-- Return the keys whose `if_free` is 1, and which a job or its next run holds.
+create function relet.held_unique_keys(tasks text[], keys text[], if_free bigint[])
+returns table (held_task text, held_key text)
+language sql stable as $$
+    select e.task, e.key from unnest(tasks, keys, if_free) e(task, key, asked)
+    cross join lateral (
+        select 1 from relet.unique_key k where k.scope = e.task and k.key >= e.key and k.key < e.key || ' ' limit 1) k
+    where e.asked = 1
+$$;
+
+-- Lock unique keys in the given order, until the transaction ends. If a job holds any key whose `if_free` is 1, lock
+-- nothing and return those keys.
+--
+-- The lock is a row of `unique_key` that is inserted and deleted again, under a scope that no task has. Another insert of
+-- that row waits for this transaction. A rollback to before the insert releases the lock.
+create function relet.lock_unique_keys(tasks text[], keys text[], if_free bigint[])
+returns table (held_task text, held_key text)
+language plpgsql set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set plan_cache_mode = force_generic_plan as $$
+declare
+    sees_commits boolean := current_setting('transaction_isolation') = 'read committed';
+    has_held_keys boolean := false;
+    lock_rows tid[];
+begin
+    if sees_commits and cardinality(keys) > 100 then
+        return query select * from relet.held_unique_keys(tasks, keys, if_free);
+        has_held_keys := found;
+    else
+        -- Trying to take a key costs more than reading it, but sees past an old snapshot. A duplicate of an uncommitted
+        -- job then also waits only for that job, and not for the other calls that are in line for the lock.
+        for held_task, held_key in select e.task, e.key from unnest(tasks, keys, if_free) e(task, key, asked) where e.asked = 1 loop
+            begin
+                insert into relet.unique_key (scope, key, job_id)
+                select held_task, held_key, gen_random_uuid()
+                where not exists (
+                    select 1 from relet.unique_key n where n.scope = held_task and n.key > held_key and n.key < held_key || ' ')
+                on conflict do nothing;
+                if found then
+                    raise sqlstate 'RLKEY';
+                end if;
+                has_held_keys := true;
+                return next;
+            exception when sqlstate 'RLKEY' then
+                null;
+            end;
+        end loop;
+    end if;
+    if has_held_keys then
+        return;
+    end if;
+
+    begin
+        with locked as (
+            insert into relet.unique_key (scope, key, job_id)
+            select e.task || chr(31), e.key, gen_random_uuid() from unnest(tasks, keys) e(task, key)
+            returning ctid)
+        select array_agg(l.ctid) into lock_rows from locked l;
+        delete from relet.unique_key k where k.ctid = any(lock_rows);
+        if sees_commits and 1 = any(if_free) then
+            return query select * from relet.held_unique_keys(tasks, keys, if_free);
+            if found then
+                raise sqlstate 'RLKEY';
+            end if;
+        end if;
+    exception when sqlstate 'RLKEY' then
+        null;
+    end;
+end $$;
+
 -- Enqueue one job, which may have a due time, a unique key and keyed limits. `outcome` is one of:
 --
 --   created     The job is written.
@@ -1651,6 +1720,7 @@ declare
     due_at bigint := coalesce(run_at, now_at + delay_us);
     decided boolean := limits is null;
     blocker jsonb;
+    lock_row tid;
 begin
     outcome := 'declined';
     perform from relet.queue q
@@ -1660,11 +1730,21 @@ begin
     end if;
 
     if unique_key is not null then
+        -- Lock the key if it is free, as `lock_unique_keys` does.
+        insert into relet.unique_key (scope, key, job_id)
+        select task || chr(31), unique_key, new_id
+        where not exists (select 1 from relet.unique_key n where n.scope = task and n.key >= unique_key and n.key < unique_key || ' ')
+        returning ctid into lock_row;
+        if found then
+            delete from relet.unique_key k where k.ctid = lock_row;
+        end if;
         insert into relet.unique_key as k (scope, key, job_id)
         select task, unique_key, new_id
         where not exists (select 1 from relet.unique_key n where n.scope = task and n.key > unique_key and n.key < unique_key || ' ')
         on conflict do nothing;
-        if not found then
+        if found = (lock_row is null) then
+            raise 'The key was taken or freed meanwhile.';
+        elsif not found then
             select k.job_id, (select j.options from relet.job j where j.id = k.job_id) into holder, holder_options
             from (select k.job_id, k.key from relet.unique_key k
                   where k.scope = task and k.key >= unique_key and k.key < unique_key || ' ' order by k.key desc limit 1) k
@@ -2385,3 +2465,4 @@ grant execute on function relet.others_notify, relet.wake, relet.hold_notificati
     relet.check_limits, relet.enqueue_single to public;
 grant execute on function relet.hash_names, relet.ring_for, relet.wake_for, relet.serves, relet.is_sure,
     relet.enqueue_single_once to public;
+grant execute on function relet.held_unique_keys, relet.lock_unique_keys to public;

@@ -31,8 +31,8 @@ from relet.store.flows.recording import write_records
 from relet.store.flows.rounds import begin_next_round, earlier_mailboxes, inherit_cursors, share_events
 from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
 from relet.store.flows.waits import assign_positions, keep_earliest_event, skip_step
-from relet.store.jobs.enqueue import enqueue_in
-from relet.store.jobs.flow_jobs import abandon_records, rerun_if_unread, start_job
+from relet.store.jobs.enqueue import enqueue_in, lock_keys_ahead
+from relet.store.jobs.flow_jobs import abandon_records, ensure_rerun, has_unread_events, start_job
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.values import Enqueued
@@ -70,6 +70,7 @@ class FlowMethods(EventRetentionMethods, ABC):
         if records[0].writing is WriteMode.START:
             return [self._start_job(session_id, records[0], jobs[0])]
         with self._db.write() as tx:
+            lock_keys_ahead(tx, jobs)
             tx.all("session_lock_shared", session_id=session_id)
             recorded = write_records(tx, session_id, records)
             if records[0].writing is WriteMode.ABANDON and recorded[0].row is not None:
@@ -84,6 +85,7 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     def _start_job(self, session_id: bytes, record: StepRecord, job: NewJob) -> Recorded:
         with self._db.write() as tx:
+            lock_keys_ahead(tx, [job])
             tx.all("session_lock_shared", session_id=session_id)
             recorded, answers = start_job(tx, session_id, record, job)
         self._resolve_after_commit([job], answers)
@@ -146,9 +148,11 @@ class FlowMethods(EventRetentionMethods, ABC):
         `last_keys` has the key of the last wait of each `flow.each` loop, by step name.
         """
         with self._db.write() as tx:
+            if has_unread := has_unread_events(tx, record.row, last_keys):
+                lock_keys_ahead(tx, [rerun])
             tx.all("session_lock_shared", session_id=session_id)
             (answer,) = write_records(tx, session_id, [record])
-            enqueued = [] if answer.row is None else rerun_if_unread(tx, record.row, last_keys, rerun)
+            enqueued = ensure_rerun(tx, record.row, rerun) if has_unread and answer.row is not None else []
         if enqueued:
             self._resolve_after_commit([rerun], enqueued)
         return answer

@@ -123,7 +123,7 @@ class ScheduleMethods(StoreMethods, ABC):
     def _write_schedule(self, schedule: Schedule, by: str) -> DeclareResult:
         with self._db.write() as tx:
             now = now_in(tx)
-            tx.all("schedule_lock", schedule=schedule.name)
+            tx.all("schedule_lock_for_change", schedule=schedule.name)
             stored = read_schedule_rows(tx, [schedule.name])
             if stored and _is_unchanged(stored[0], schedule):
                 return DeclareResult(0)
@@ -141,7 +141,7 @@ class ScheduleMethods(StoreMethods, ABC):
         Raises Refused if the schedule is a routine that a live worker declares.
         """
         with self._db.write() as tx:
-            stored = _lock_schedule(tx, schedule)
+            stored = _lock_schedule(tx, schedule, "schedule_lock_for_change")
             if stored is None:
                 return False
             is_routine = stored.definition.kind is ScheduleKind.ROUTINE
@@ -413,8 +413,8 @@ def _is_unchanged(row: ScheduleRow, wanted: Schedule) -> bool:
     return not row.unreadable and row.definition == _with_previous_anchor(row.definition, wanted, 0)
 
 
-def _lock_schedule(tx: Tx, name: str) -> ScheduleRow | None:
-    return read_schedule(tx, name) if tx.all("schedule_lock", schedule=name) else None
+def _lock_schedule(tx: Tx, name: str, statement: str = "schedule_lock") -> ScheduleRow | None:
+    return read_schedule(tx, name) if tx.all(statement, schedule=name) else None
 
 
 def _require_schedule(row: ScheduleRow | None, name: str) -> ScheduleRow:

@@ -9,6 +9,9 @@ insert into relet.control (job_id, verb, reason, by_whom, grace_us, at)
 select j.id, 'cancel', :reason, :by, :grace_us, relet.now_us() from relet.job j where j.id = :job_id
 on conflict (job_id) do update set verb = excluded.verb;
 
+-- name: cancel_lock
+select c.job_id from relet.control c where c.job_id = :job_id for update;
+
 -- A job whose state row is locked keeps its state until the commit. Claims and promotions skip it, and a settle waits.
 
 -- name: lock_running

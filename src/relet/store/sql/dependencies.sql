@@ -121,18 +121,19 @@ order by e.child_id limit :most;
 select w.job_id, w.flags from relet.waiting w where w.job_id = :job_id
 for update;
 
--- name: edge_end
--- Record a parent's outcome on all its open edges. Edges with `hold` stay open for a dead job or a 'retryable' batch,
--- which may still succeed after a retry.
-update relet.edge set outcome = case :outcome when 'retryable' then 'failed' else :outcome end
-where parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome in ('dead', 'retryable'))
-returning child_id, parent_id, need, outcome;
+-- name: waiting_lock_unless_busy
+-- Do the same as `waiting_lock`, but skip a locked job that has a unique key (flag 1).
+select w.job_id, w.flags from relet.waiting w where w.job_id = :job_id;
 
--- name: edge_fail
--- Record the first failure of a running batch on the edges of the children that wait for a failure.
-update relet.edge set outcome = 'failed'
-where parent_id = :parent_id and outcome is null and need = 'failure'
-returning child_id, parent_id, need, outcome;
+-- name: waiting_exists
+select w.job_id from relet.waiting w where w.job_id = :job_id;
+
+-- name: edge_busy
+-- Lock the open edges of a job, and return the job for each one that another transaction has locked.
+select :job_id where false;
+
+-- name: edge_open_again
+update relet.edge set outcome = null where child_id = :child_id and parent_id = :parent_id;
 
 -- name: waiting_count
 -- Subtract `:done` from a job's number of open edges, and return the new number.
@@ -202,9 +203,17 @@ update relet.batch set open = open + 1, dead = dead - 1 where id = :batch_id;
 -- name: fan_out_add
 insert into relet.crowd (parent_id, past, outcome) values (:parent_id, :past, :outcome) on conflict do nothing;
 
--- name: fan_out_next
--- Lock and return one parent with children left to notify, skipping parents that another transaction is handling.
-select c.parent_id, c.outcome, c.past from relet.crowd c limit 1
+-- name: fan_out_restart
+-- Have a later transaction notify the busy children that this one has passed over.
+insert into relet.crowd (parent_id, past, outcome) values (:parent_id, :past, :outcome)
+on conflict (parent_id) do update set past = excluded.past, outcome = excluded.outcome;
+
+-- name: fan_out_parents
+select c.parent_id from relet.crowd c order by c.parent_id;
+
+-- name: fan_out_try_lock
+-- Lock and return the cursor of this parent, unless another transaction is handling it.
+select c.parent_id, c.outcome, c.past from relet.crowd c where c.parent_id = :parent_id
 for update skip locked;
 
 -- name: fan_out_lock
@@ -260,6 +269,19 @@ update relet.waiting set edges = edges + 1, resolve_from = null where job_id = :
 -- Mark a waiting job to be resolved again.
 update relet.waiting set told = 0, resolve_from = null where job_id = :job_id;
 
+-- name: resolve_again_if_done
+-- Do the same as `resolve_again`, but leave out a job that waits for its order key, which is resolved on its turn.
+update relet.waiting set told = case told when 2 then 2 else 0 end, resolve_from = null where job_id = :job_id;
+
+-- name: resolve_if_passed_over
+-- Mark a job to be resolved again if a parent has ended and has yet to notify it.
+update relet.waiting set told = 0, resolve_from = null
+where job_id = :job_id and told = 1 and exists (
+    select 1 from relet.crowd c
+    lookup join relet.edge e on e.child_id = :job_id and e.parent_id = c.parent_id
+    where e.outcome is null)
+returning job_id;
+
 -- name: resolve_open_edges
 -- Return a job's open edges, without those that an earlier resolution has registered with their parents.
 select e.child_id, e.parent_id from relet.edge e
@@ -295,7 +317,8 @@ select w.job_id, w.flags from relet.waiting w where w.job_id = :job_id and w.tol
 for update skip locked;
 
 -- name: edge_end_one
--- Record a parent's outcome on the edge of one child.
+-- Record a parent's outcome on the edge of one child. An edge with `hold` stays open for a dead job or a 'retryable'
+-- batch, which may still succeed after a retry.
 update relet.edge set outcome = case :outcome when 'retryable' then 'failed' else :outcome end
 where child_id = :child_id and parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome in ('dead', 'retryable'))
 returning child_id, parent_id, need, outcome;

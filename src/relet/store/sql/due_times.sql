@@ -35,9 +35,10 @@ where s.name > :after and s.next_at > relet.now_us() and s.settled_until <= rele
 order by s.name limit :limit;
 
 -- name: schedule_correct
--- Store a schedule's corrected due time, unless the schedule has fired or was changed since it was read.
+-- Store a schedule's corrected due time, unless the schedule is locked, or has fired or was changed since it was read.
 update relet.schedule set settled_until = :settled_at, next_at = :next_at
-where name = :schedule and revision = :revision and next_at = :former_at;
+where name = (select s.name from relet.schedule s where s.name = :schedule for no key update skip locked)
+  and revision = :revision and next_at = :former_at;
 
 -- name: next_admission
 -- Return the earliest time at which a keyed limit must check its waiting jobs again.

@@ -51,6 +51,10 @@ select k.key, k.job_id from relet.idempotency_key k where k.key = :key;
 -- name: idempotency_pass_on
 update relet.idempotency_key set job_id = :job_id where key = :key;
 
+-- name: unique_lock
+-- Lock a unique key. See `dependencies/key_locks.py`. SQLite has a single writer, so nothing needs to be done.
+select :task, :key where false;
+
 -- name: unique_take
 -- Take a unique key if no job holds it and no next run is queued for it. A conflicting row is not locked, so its holder
 -- can still end. A repeat of an enqueue that has already succeeded does not take the key again.
@@ -58,7 +62,8 @@ insert into relet.unique_key (scope, key, job_id)
 select :task, :key, :id
 where not exists (select 1 from relet.job j where j.id = :id)
   and not exists (select 1 from relet.unique_key n where n.scope = :task and n.key > :key and n.key < :key_end)
-on conflict (scope, key) do nothing;
+on conflict (scope, key) do nothing
+returning job_id;
 
 -- name: unique_untake
 -- Give a unique key back if the job, inserted by an earlier call, ended between the check and `unique_take`.

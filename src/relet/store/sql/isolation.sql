@@ -64,15 +64,6 @@ for update skip locked;
 -- Reduce an arrival (a list of the order keys of new jobs) to the keys that were not started.
 update relet.order_arrival set keys = :keys, size = :n where id = :id;
 
--- name: isolated_fan_outs
--- Return all parents that have children left to notify.
-select c.parent_id from relet.crowd c order by c.parent_id;
-
--- name: isolated_fan_out
--- Do the same as `fan_out_next` for one parent.
-select c.parent_id, c.outcome, c.past from relet.crowd c where c.parent_id = :parent_id
-for update skip locked;
-
 -- name: isolated_claim_move
 -- Move a claim to another session id, to hide it from the statements that end its session, or move it back. Both moves
 -- happen in one transaction.

@@ -33,7 +33,8 @@ select
     exists (select 1 from relet.waiting w where w.told = 0) or exists (select 1 from relet.slot s where s.epoch < 0)
     or exists (select 1 from relet.order_arrival),
     -- CROWDS
-    exists (select 1 from relet.crowd),
+    exists (select 1 from relet.crowd)
+    or exists (select 1 from relet.adapter_value v where v.key > 'deferred-end:' and v.key < 'deferred-end;'),
     -- LINES
     exists (select 1 from relet.order_line),
     -- FLOWS

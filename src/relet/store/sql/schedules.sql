@@ -56,12 +56,18 @@ from relet.schedule s;
 -- name: schedule_lock
 -- Lock a schedule, so that no other transaction fires, changes or deletes it.
 select s.name from relet.schedule s where s.name = :schedule
+for no key update;
+
+-- name: schedule_lock_for_change
+-- Lock a schedule in order to save or delete it, which an application may do in its own transaction. Only this statement
+-- may lock a schedule `for update`, because `schedule_lock_unless_busy` recognizes it by that mode.
+select s.name from relet.schedule s where s.name = :schedule
 for update;
 
 -- name: schedule_try_lock
 -- Lock and return a schedule, unless another transaction has locked it.
 select s.name from relet.schedule s where s.name = :schedule
-for update skip locked;
+for no key update skip locked;
 
 -- name: schedule_due
 -- Lock and return the schedules that are due, must be checked for a trial run, or wait for other schedules (indexes
@@ -71,20 +77,20 @@ for update skip locked;
 select c.name from (
     select * from (select d.name, d.next_at from relet.schedule d
                    where d.next_at <= (select relet.now_us()) and d.paused_at is null and d.disabled_at is null
-                   order by d.next_at limit :limit for update skip locked) due
+                   order by d.next_at limit :limit for no key update skip locked) due
     union
     select * from (select a.name, a.next_at from relet.schedule a
                    where a.settled_until > (select relet.now_us()) + 60000000
                      and a.paused_at is null and a.disabled_at is null
-                   order by a.settled_until limit :limit for update skip locked) ahead
+                   order by a.settled_until limit :limit for no key update skip locked) ahead
     union
     select * from (select t.name, t.next_at from relet.schedule t
                    where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
-                   order by t.next_at limit :limit for update skip locked) trial
+                   order by t.next_at limit :limit for no key update skip locked) trial
     union
     select * from (select p.name, p.next_at from relet.schedule p
                    where p.pending_at is not null and p.paused_at is null and p.disabled_at is null
-                   order by p.name limit :limit for update skip locked) pending) c
+                   order by p.name limit :limit for no key update skip locked) pending) c
 order by c.next_at, c.name
 limit :limit;
 
@@ -114,7 +120,7 @@ limit :limit;
 -- Lock and return the schedules that failures have disabled and that were not reported yet (index schedule_untold).
 select s.name, s.disable_reason from relet.schedule s where s.untold = 1
 order by s.name
-for update skip locked;
+for no key update skip locked;
 
 -- name: schedule_mark_reported
 update relet.schedule set untold = 0 where name = :schedule;

@@ -32,11 +32,20 @@ select w.job_id, w.flags
 from unnest(:job_ids) as c(id)
 cross join lateral (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id limit 1 for update) w;
 
--- name: edge_end
-update relet.edge e set outcome = coalesce(nullif((:outcome_texts)[array_position(:parent_ids, e.parent_id)], 'retryable'), 'failed')
-where e.parent_id = any(:parent_ids) and e.outcome is null
-  and not (e.hold = 1 and (:outcome_texts)[array_position(:parent_ids, e.parent_id)] in ('dead', 'retryable'))
-returning e.child_id, e.parent_id, e.need, e.outcome;
+-- name: waiting_lock_unless_busy
+select w.job_id, w.flags
+from unnest(:job_ids) as c(id)
+cross join lateral (
+    select * from (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id and w.flags & 1 = 0 limit 1 for update) keyless
+    union all
+    select * from (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id limit 1 for update skip locked) keyed
+    limit 1) w;
+
+-- name: edge_busy
+select c.id
+from unnest(:job_ids) as c(id)
+cross join lateral (select e.ctid from relet.edge e where e.child_id = c.id and e.outcome is null offset 0) e
+where (select 1 from relet.edge l where l.ctid = e.ctid for update skip locked) is null;
 
 -- name: waiting_count
 update relet.waiting w set edges = w.edges - (:done_integers)[array_position(:job_ids, w.job_id)]

@@ -105,6 +105,9 @@ where :key is null or current_setting('transaction_isolation') = 'read committed
 select k.job_id, case when current_setting('synchronous_standby_names') <> '' then pg_logical_emit_message(true, 'relet', '') is null end
 from relet.idempotency_key k where k.key = :idempotency_key and k.job_id <> :id;
 
+-- name: unique_lock
+select held_task, held_key from relet.lock_unique_keys(:task_texts, :key_texts, :if_free_integers);
+
 -- name: unique_known
 -- If the job exists, return whether this transaction reads from an old snapshot, and the job's due time. An old snapshot
 -- hides the next runs that were committed after it was taken.
@@ -123,14 +126,13 @@ select exists (
 select j.id from unnest(:new_ids) as e(id) cross join lateral (select j.id from relet.job j where j.id = e.id limit 1) j;
 
 -- name: bulk_take
--- Take each unique key for its job if it is free, and return each key's holder. A key with a queued next run returns no
--- row. Updating a conflicting row locks it until the commit, so that its holder cannot end meanwhile. The keys are
--- sorted, so that two calls cannot deadlock. A transaction with an old snapshot takes no key here. See `unique_known`.
+-- Take each locked key for its job if it is free and has no next run, and return the keys that were taken. A conflicting
+-- row is not locked, so its holder can still end. A transaction with an old snapshot takes no key here. See `unique_known`.
 insert into relet.unique_key (scope, key, job_id)
 select e.scope, e.key, e.job_id from unnest(:scope_texts, :key_texts, :new_ids) as e(scope, key, job_id)
 where current_setting('transaction_isolation') = 'read committed' and not exists (
     select 1 from relet.unique_key n where n.scope = e.scope and n.key > e.key and n.key < e.key || ' ')
-on conflict (scope, key) do update set key = excluded.key
+on conflict (scope, key) do nothing
 returning scope, key, job_id;
 
 -- name: unique_holder_state

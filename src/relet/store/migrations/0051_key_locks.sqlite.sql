@@ -1,0 +1,1 @@
+-- This step changes only PostgreSQL.
