@@ -2,7 +2,14 @@
 
 import re
 
-ACCEPTED: dict[str, str] = {}
+ACCEPTED = {
+    r"rate: a limit did not count the restart of a requeued job": (
+        "A job that its worker has lost or given back keeps its slot, and is not admitted a second time."
+    ),
+    r"stall: the relay waits in (unique_lock|idempotency_\w+) for .*": (
+        "Like any enqueue, it waits for its key. After the lock timeout, which is off here, independent rows go ahead."
+    ),
+}
 """Patterns for kinds of finding, each with the reason why it is acceptable."""
 
 

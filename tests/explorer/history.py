@@ -4,7 +4,7 @@ A moment is a number that orders the events of a program. `NEVER` is the moment 
 """
 
 import json
-from collections import Counter, defaultdict
+from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import count
 from math import inf
@@ -105,6 +105,8 @@ class Start(NamedTuple):
     tick: int
     enqueued: Enqueued
     job: Job
+    was_requeued: bool
+    """Whether a worker has lost the job or given it back before."""
 
 
 class History:
@@ -125,8 +127,8 @@ class History:
         """The actions and maintenance tasks that have begun, and "reclaim" if a worker was lost."""
         self.queue_pauses: dict[int, int] = {}
         """The moment at which the queue was paused, by the clock's tick."""
-        self.rated_starts: Counter[tuple[str, int]] = Counter()
-        """The number of starts by rate and tick."""
+        self.rated_starts: dict[tuple[str, str, int], list[Start]] = defaultdict(list)
+        """The starts by the kind of rate, its key and the clock's tick."""
         self.failed: set[str] = set()
         """The calls that have failed on purpose."""
         self.handled: dict[str, set[str]] = defaultdict(set)

@@ -27,7 +27,8 @@ Method = Callable[..., Any]
 
 _NO_TIMEOUTS = b"set lock_timeout = 0; set statement_timeout = 0; set idle_in_transaction_session_timeout = 0"
 _TIMEOUT_VALUE = re.compile(rb"(_timeout(?: = '?|', '))\d+")
-_LOCKS_OR_WRITES = re.compile(rb"insert|update|delete|share|enqueue_single")
+_WRITING_FUNCTION = re.compile(rb"enqueue_single|lock_unique_keys")
+_LOCKS_OR_WRITES = re.compile(rb"insert|update|delete|share|" + _WRITING_FUNCTION.pattern)
 _APPLICATION_TABLE = re.compile(r"\s*(\w+) .*?\b(jobs_outbox|jobs_receipt|ledger)\b")
 _NOT_STEPS = ("catalog_objects", "health_schema", "enqueue_single_exists", "select", "savepoint", "release")
 """The statements that run only when a connection is new, or that no other connection can notice."""
@@ -166,7 +167,7 @@ def _untimed(statement: Prepared) -> Prepared:
 
 def _with_pause_point(statement: Prepared) -> Prepared:
     """Make a `select … for update`, which fires no trigger, pause between taking its snapshot and its locks."""
-    if not statement.sql.startswith(b"select") or b"enqueue_single" in statement.sql:
+    if not statement.sql.startswith(b"select") or _WRITING_FUNCTION.search(statement.sql):
         return statement
     pause = b"select pause_point() where set_config('explorer.countdown', '1', false) = '1'"
     sql = b"select * from (%s) original where (%s)" % (statement.sql.rstrip(b"; \n"), pause)

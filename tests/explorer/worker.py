@@ -103,7 +103,8 @@ class Worker(Process):
         enqueued = history.calls.get(json.loads(claim.args).get("name"))
         if enqueued is None or job.is_undo:
             return None, []
-        start = Start(history.moment(), self.server.ticks, enqueued, job)
+        was_requeued = bool(claim.counters.crashes or claim.counters.suspicions or claim.counters.releases)
+        start = Start(history.moment(), self.server.ticks, enqueued, job, was_requeued)
         return start, list(starts.objections_to(history, start, began))
 
 

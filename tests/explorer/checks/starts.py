@@ -42,17 +42,20 @@ def record(history: History, start: Start, objections: list[str], turn: TurnStar
         history.report.add_finding(f"safety: a job started {objection}", start.job.label)
     if turn.tick != history.server.ticks:  # The start may count in either window.
         return
-    for rate in _rates_of(history, start):
-        history.rated_starts[rate, turn.tick] += 1
-        if history.rated_starts[rate, turn.tick] > STARTS_PER_TICK:
-            history.report.add_finding(f"safety: too many jobs started under the rate of {rate}", start.job.label)
+    for owner, key in _rates_of(history, start):
+        counted = history.rated_starts[owner, key, turn.tick]
+        counted.append(start)
+        if sum(not each.was_requeued for each in counted) > STARTS_PER_TICK:
+            history.report.add_finding(f"safety: too many jobs started under the rate of a {owner}", start.job.label)
+        elif len(counted) > STARTS_PER_TICK:
+            history.report.add_finding(f"rate: a {owner} did not count the restart of a requeued job", start.job.label)
 
 
-def _rates_of(history: History, start: Start) -> Iterator[str]:
+def _rates_of(history: History, start: Start) -> Iterator[tuple[str, str]]:
     if history.began_with("rate queue") and start.job.task in LIMITS:
-        yield "the queue"
+        yield "queue", "default"
     if RATED in LIMITS.get(start.job.task, ()):
-        yield start.enqueued.call.customer
+        yield "limit", start.enqueued.call.customer
 
 
 def _is_open(history: History, enqueued: Enqueued) -> bool:
