@@ -7,10 +7,11 @@ from pathlib import Path
 from uuid import uuid4
 
 import msgspec
+import psycopg
 import pytest
 
 from relet import App, Flow
-from relet.errors import NotFound, ResultTimeout, SettingsError, UsageError
+from relet.errors import Contended, NotFound, ResultTimeout, SettingsError, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.maintain.outbox import KEEP_RECEIPTS_US, PAGE, RESCAN_US
 from relet.runtime.clock import HOUR, MINUTE, SECOND, ManualClock
@@ -141,6 +142,60 @@ def test_raising_on_a_conflict_is_refused(one_shop):
     strict = one_shop.ship.options(unique="all", on_conflict="raise")
     with pytest.raises(UsageError, match="through the outbox"):
         one_shop.request(strict.enqueue)
+
+
+@pytest.mark.parametrize("link", ["after", "order"])
+def test_row_that_commits_behind_a_stuck_row_is_not_overtaken(app, pg_url, link):
+    with closing(SqlalchemyShop(app, pg_url)) as shop:
+        clock = later(shop, 0)
+        relay = shop.new_relay(clock)
+        app.queues["slow"].close()
+        with shop.sessions.begin() as long_request:
+            first = shop.ship.options(tx=long_request, order="a").enqueue(1)
+            shop.request(lambda: shop.ship.options(queue="slow").enqueue(0))
+            shop.relay(relay)
+        second = shop.ship.options(**{link: first if link == "after" else "a"})
+        shop.request(lambda: (second.enqueue(2), shop.ship.enqueue(3)))
+
+        shop.relay(relay)
+        assert numbers(shop) == [3]
+
+        clock.advance(RESCAN_US + SECOND)
+        shop.relay(relay)
+        assert {job.args["n"]: job.state for job in shop.jobs()} == {1: "ready", 2: "waiting", 3: "ready"}
+
+
+def test_stuck_row_holds_up_no_unrelated_job_with_a_key(one_shop):
+    shop = one_shop
+    relay = shop.new_relay(later(shop, 0))
+    shop.app.queues["slow"].close()
+    shop.request(lambda: (shop.ship.enqueue(1), shop.ship.options(queue="slow").enqueue(0)))
+    shop.relay(relay)
+
+    shop.request(lambda: shop.ship.options(order="a").enqueue(2))
+    shop.relay(relay)
+
+    assert sorted(numbers(shop)) == [1, 2]
+
+
+@pytest.mark.slow
+def test_independent_rows_pass_a_row_whose_key_an_open_transaction_holds(migrated_pg_url, tmp_path):
+    with App(migrated_pg_url) as app, closing(SqlalchemyShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop:
+        relay = shop.new_relay(later(shop, 0))
+        unique = shop.ship.options(unique="k", order="a")
+        ordered = shop.ship.options(order="a")
+        shop.request(lambda: (unique.enqueue(0), [ordered.enqueue(1) for _ in range(PAGE)], shop.ship.enqueue(2)))
+        with psycopg.connect(migrated_pg_url) as open_transaction:
+            unique.options(tx=open_transaction).enqueue(-1)
+
+            with pytest.raises(Contended):
+                shop.relay(relay)
+
+            assert numbers(shop) == [2]
+            open_transaction.rollback()
+
+        shop.relay(relay)
+        assert (app.lines["a"].status().head.args, shop.count("jobs_outbox")) == ({"n": 0}, 0)
 
 
 def test_rows_of_a_closed_queue_wait_in_order_and_are_reported(one_shop):

@@ -29,7 +29,7 @@ from relet.job.dependencies import parents_of
 from relet.runtime.clock import DAY, FAR_FUTURE, MINUTE, MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter
 from relet.store.external_tx.application import Sql, decrypted
-from relet.store.external_tx.outbox import VERSION, OutboxRow, delete_rows, find_unread_copy, read_rows
+from relet.store.external_tx.outbox import VERSION, OutboxRow, count_rows, delete_rows, find_unread_copy, read_rows
 from relet.store.external_tx.receipts import check_owner, delete_receipts, old_receipts
 from relet.store.port.inbox import MAX_WAIT_US, Obstacle, OutboxEntry, OutboxStall
 from relet.store.port.store import Store
@@ -44,7 +44,7 @@ KEEP_RECEIPTS_US = 7 * DAY
 PRUNE_EVERY_US = 10 * MINUTE
 FIND_COPIES_EVERY_US = 10 * MINUTE
 
-STORE_OUTAGES = (StoreUnavailable, StoreFull, Contended, SchemaMismatch, OutcomeUnknown)
+STORE_OUTAGES = (StoreUnavailable, StoreFull, SchemaMismatch, OutcomeUnknown)
 
 Decoded = tuple[OutboxRow, OutboxEntry]
 
@@ -63,6 +63,10 @@ class _Stuck(msgspec.Struct):
     """The closed queues. They count as closed until the next scan, so that newer rows cannot overtake their rows."""
     ids: set[bytes] = set()
     """The jobs and batches in these rows, whose dependents must wait too."""
+    has_missed_row: bool = False
+    """Whether a row before `last_id` has been committed since. Only independent rows may overtake it."""
+    lock_error: Contended | None = None
+    """Set if rows have waited in vain for a lock, as for a unique key. Only independent rows may overtake them."""
 
     def add(self, row: OutboxRow, obstacle: Obstacle, detail: str, entry: OutboxEntry | None = None) -> None:
         self.last_id = max(self.last_id, row.id)
@@ -70,6 +74,14 @@ class _Stuck(msgspec.Struct):
         self.stall = replace(stall, rows=stall.rows + 1)
         if entry is not None:
             self.ids.update(each.id for each in (*entry.jobs, *entry.batches))
+
+
+def _is_independent(entry: OutboxEntry) -> bool:
+    """Return whether an entry needs no key, and has the same effect if it is relayed ahead of earlier ones."""
+    return entry.event is None and not any(
+        job.after or job.idempotency_key or job.options.unique is not None or job.options.order is not None
+        for job in entry.jobs
+    )
 
 
 class OutboxRelay:
@@ -128,6 +140,9 @@ class OutboxRelay:
             return False
         if len(rows) == PAGE:
             return False
+        if (error := self._stuck.lock_error) is not None:
+            self.rescan()
+            raise error
         stall = self._stuck.stall
         if self._rescan_at == FAR_FUTURE:
             self._rescan_at = self._clock.steady() + RESCAN_US + (stall.rows * MS if stall else 0)
@@ -139,8 +154,12 @@ class OutboxRelay:
         before = self._stuck.last_id
         stall = self._stuck.stall
         try:
+            entries = [decoded for row in rows if (decoded := self._decode(row))]
+            entries = [each for each in entries if not self._leave_if_behind(*each)]
+            if stall is not None and not all(_is_independent(entry) for _, entry in entries):
+                self._stuck.has_missed_row = count_rows(sql, self._name, before) > stall.rows
             with self._use_store() as store:
-                done = self._deliver(store, [decoded for row in rows if (decoded := self._decode(row))])
+                done = self._deliver(store, entries)
         except BaseException as error:
             self._stuck.last_id = before
             self._stuck.stall = stall
@@ -172,6 +191,12 @@ class OutboxRelay:
         try:
             if rows and not store.enqueue_relayed({row.token: entry for row, entry in rows}):
                 raise _Busy
+        except Contended as error:
+            if all(_is_independent(entry) for _, entry in rows):
+                raise
+            self._stuck.lock_error = error
+            self._rescan_at = FAR_FUTURE  # The wait may have used up the time, and this scan must reach the end.
+            return self._deliver(store, rows)
         except (_Busy, *STORE_OUTAGES):
             raise
         except Exception as error:  # noqa: BLE001  no row may hold up the others, whatever is wrong with it
@@ -184,10 +209,11 @@ class OutboxRelay:
         return [row for row, _ in rows]
 
     def _leave_if_behind(self, row: OutboxRow, entry: OutboxEntry) -> bool:
-        """Leave a row in the outbox and return True if its queue is closed, or if it depends on a row that is stuck."""
+        """Leave a row in the outbox and return True if its queue is closed, or if it must follow a row that is stuck."""
         stuck = self._stuck
         closed = next((job.queue for job in entry.jobs if job.queue in stuck.queues), "")
-        is_behind = bool(closed) or not stuck.ids.isdisjoint(parents_of(entry.jobs))
+        must_keep_order = (stuck.has_missed_row or stuck.lock_error is not None) and not _is_independent(entry)
+        is_behind = bool(closed) or must_keep_order or not stuck.ids.isdisjoint(parents_of(entry.jobs))
         if is_behind:
             stuck.add(row, Obstacle.QUEUE_CLOSED if closed else Obstacle.UNKNOWN, closed, entry)
         return is_behind

@@ -67,6 +67,12 @@ def read_rows(sql: Sql, name: str, after_id: int, limit: int) -> list[OutboxRow]
     return [OutboxRow(*row) for row in sql.rows(statement, name=name, after_id=after_id)]
 
 
+def count_rows(sql: Sql, name: str, last_id: int) -> int:
+    """Return the number of rows up to an id."""
+    statement = f"select count(*) from {TABLE} where name = :name and id <= :last_id"
+    return sql.rows(statement, name=name, last_id=last_id)[0][0]
+
+
 def delete_rows(sql: Sql, rows: Sequence[OutboxRow]) -> None:
     for group in sql.in_groups(rows):
         id_marks, ids = listed("id", [row.id for row in group])
