@@ -23,7 +23,7 @@
 #   make bench-faults     the same faults on Celery with Redis, RabbitMQ and Relet (12 min; needs both brokers)   ARGS="--faults kill"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make bench-page    one run of all benchmarks in the manual, which it updates (about an hour; needs Redis, RabbitMQ, etcd and node)
-#   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
+#   make soak     real processes under faults, random combinations of features, and a search for races   with ARGS, only the first
 
 SHELL     := /bin/bash
 VENV      ?= .venv
@@ -134,6 +134,7 @@ soak: $(COMPLETE)
 	$(if $(ARGS),,$(BIN)/python -m tests.soak --outage-grace 1m)
 	$(if $(ARGS),,$(BIN)/python -m tests.soak.retention)
 	$(if $(ARGS),,$(BIN)/python -m tests.combinations)
+	$(if $(ARGS),,$(BIN)/python -m tests.explorer)
 
 .PHONY: environment other-versions constraints
 environment: $(COMPLETE)

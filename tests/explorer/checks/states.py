@@ -58,6 +58,8 @@ def _has_explanation(history: History, message: str) -> bool:
         return any(each.then == "again" for each in history.messages.values())
     if "finished parent" in message:  # The fan-out has yet to reach the child.
         return bool(history.server.rows("select from relet.crowd"))
+    if "counts wrong" in message:  # A caller's transaction has replaced a member, and left a note for its batch.
+        return bool(history.server.rows("select from relet.adapter_value where starts_with(key, 'deferred-end:')"))
     if "free capacity" in message:  # A caller's transaction has given up a slot, which maintenance has yet to free.
         return bool(history.server.rows("select from relet.slot where epoch < 0"))
     return False
