@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
+from relet.errors import Contended
 from relet.formats.ids import id_text
 from relet.maintain.pending_check import BUSY_US
 from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.events import Emitter
+from relet.store.db.call_timer import brief_lock_waits
 from relet.store.port.inbox import InboxJobBuilder
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
@@ -28,7 +30,14 @@ class ProcessInbox(msgspec.Struct):
     emit: Emitter
 
     def run(self, store: Store) -> int | None:
-        batch = store.process_inbox(self.builder, BATCH)
+        try:
+            with brief_lock_waits():
+                batch = store.process_inbox(self.builder, BATCH)
+        except Contended:
+            if store.has_single_writer:
+                raise
+            # An application has locked a row's key. The later rows wait too, but the other maintenance goes on.
+            return None
         for job, error, _ in batch.rejections:
             self.emit("inbox.rejected", task=job.task, job=id_text(job.id), error=error)
         if batch.rows:

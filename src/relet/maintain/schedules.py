@@ -138,8 +138,7 @@ class RecordPasses(msgspec.Struct):
 
     def _write(self, store: Store, passes: Sequence[Passes], selection: Selection) -> None:
         if chosen := selection.take(passes, "job", lambda count: count.job_id):
-            store.record_passes(chosen)
-            self.mark_recorded(chosen)
+            self.mark_recorded(store.record_passes(chosen))
 
 
 class TrimContinuousRuns(msgspec.Struct):

@@ -13,7 +13,7 @@ from relet.operations.matching import up_to, windows
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.operations.webhook_queue import is_shared_with_deliveries, without_deliveries
-from relet.records.formatting import parse_future_time, parse_past_time
+from relet.records.formatting import parse_future_time, parse_past_time, plural
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.rules.limits.limits import QueueRule, max_wait_of, tenant_of, weight_of
@@ -154,6 +154,8 @@ class Purged(Record, frozen=True):
 
     queue: str
     purged: int
+    skipped: int = 0
+    """The jobs that were not cancelled, because another transaction had locked them. Purge again to cancel them."""
 
 
 @act("queues.purge", "/queues/{name}/purge")
@@ -180,13 +182,24 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
                 purged += more
                 count(more)
             if purged == before_pass:
-                return Purged(name, purged)
+                break
+    skipped = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in _purge_windows(call))
+    return Purged(name, purged, skipped)
+
+
+def describe_skipped(count: int) -> str:
+    """Return the warning for a purge that has skipped `count` jobs."""
+    return f"Skipped {plural(count, 'job')} that another transaction has locked. Purge again when it has ended."
+
+
+def _purge_windows(call: Invocation) -> Iterator[Window]:
+    ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
+    return chain(windows(call.store, State.WAITING), windows(call.store, State.SCHEDULED), [ready])
 
 
 def _purge_once(call: Invocation, name: str, created_before: int, spared_task: str) -> Iterator[int]:
     """Purge the queue's jobs in each state, and yield the number that each transaction has cancelled."""
-    ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
-    for window in chain(windows(call.store, State.WAITING), windows(call.store, State.SCHEDULED), [ready]):
+    for window in _purge_windows(call):
         while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window, created_before, spared_task):
             yield more
             call.report_progress(changed=more)

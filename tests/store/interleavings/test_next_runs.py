@@ -4,9 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
-from relet.job.job import After, Options, ParentEnd
+from relet.job.job import After, NewJob, Options, ParentEnd
 from relet.job.state import State
+from relet.store.db.db_connection import run_script
+from relet.store.jobs.unique import enqueue_unique
 from relet.store.port.store import Store
+from relet.store.postgres.store import PostgresStore
 from tests.store.beds import PostgresBed
 from tests.store.contract.test_dependencies import state_of
 from tests.store.contract.test_waits import run_all
@@ -21,6 +24,13 @@ pytestmark = pytest.mark.slow
 def engine() -> str:
     """Use only PostgreSQL, because SQLite has one writer at a time."""
     return "postgres"
+
+
+def enqueue_without_key_lock(store: Store, job: NewJob) -> None:
+    """Enqueue a duplicate in an open transaction as 0.6.0 does, so that other calls on its key do not wait for it."""
+    assert isinstance(store, PostgresStore)
+    with store.db.write() as tx:
+        run_script(tx, enqueue_unique(job))
 
 
 def resolve(store: Store) -> int:
@@ -48,7 +58,7 @@ def test_rerun_of_a_unique_job_still_starts_when_two_dependency_checks_race(
     def scene() -> tuple[Act, Act]:
         put_new(store, unique="k")
         claim, producer = worker.take(), other.begin()
-        producer.store.enqueue([new(unique="k", rerun=True)])
+        enqueue_without_key_lock(producer.store, new(unique="k", rerun=True))
         worker.end(claim)
         put_new(store, unique="k")  # The key seems free, because the next run is not committed yet.
         producer.commit()
@@ -80,7 +90,7 @@ def test_rerun_waits_for_an_open_transaction_that_enqueues_the_same_unique_key(
     worker = Worker(store)
     put_new(store, unique="k")
     claim, producer = worker.take(), other.begin()
-    producer.store.enqueue([duplicate := new(unique="k", rerun=True)])
+    enqueue_without_key_lock(producer.store, duplicate := new(unique="k", rerun=True))
     worker.end(claim)
     late_producer = bed.open().begin()
     late_producer.store.enqueue([late := new(unique="k")])  # The key seems free, because the duplicate is uncommitted.
@@ -97,7 +107,7 @@ def test_job_that_replaces_a_next_run_waits_for_the_job_that_did_not_see_that_ru
     store: Store, other: Store, tenant: str | None
 ):
     first, producer = put_new(store, unique="k"), other.begin()
-    producer.store.enqueue([new(unique="k", on_conflict="replace", after=(After(first),))])
+    enqueue_without_key_lock(producer.store, new(unique="k", on_conflict="replace", after=(After(first),)))
     second = put_new(store, unique="k", on_conflict="replace")  # It does not see the uncommitted next run.
     producer.commit()
     third = put_new(store, on_conflict="replace", options=Options(unique="k", fair=tenant))
@@ -135,6 +145,7 @@ def test_jobs_with_the_same_unique_key_never_overlap_when_unblocked_together(
 
     for place, *_ in race(bed, scene):
         for _ in range(2):
+            store.continue_fan_out()
             resolve(store)
             claims = worker.claim()
             assert len(claims) == 1, f"interrupted before statement {place}"

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from relet.app.admin.base import Handle, Handles
 from relet.formats.duration import Duration
 from relet.formats.names import queue_name
+from relet.logs import get_logger
 from relet.operations import queues
 from relet.operations.partial_update import KEPT, Kept, to_request_value
 from relet.operations.python import run_and_count, run_operation
@@ -113,8 +114,14 @@ class Queue(Handle):
         return run_operation(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:
-        """Cancel all jobs that wait in the queue now, and return their number."""
-        return run_operation(self._app, queues.purge, by, name=self.name).purged
+        """Cancel all jobs that wait in the queue now, and return their number.
+
+        A job that another transaction has locked is skipped. The logger `relet` then warns how many there were.
+        """
+        result = run_operation(self._app, queues.purge, by, name=self.name)
+        if result.skipped:
+            get_logger("relet").warning("Queue %r: %s", self.name, queues.describe_skipped(result.skipped))
+        return result.purged
 
     def status(self) -> QueueInfo:
         """Return the queue's job counts and settings."""

@@ -259,11 +259,15 @@ def run_purge(host: CommandHost, args: Namespace, out: Output) -> None:
     count = sum(host.perform(queues.purge, name=name, dry_run=True).purged for name in names)
     description = f"{plural(count, 'job')} of {', '.join(names)}"
     if (count or args.dry_run) and not out.confirm(args, "purge", description, count):
-        _print_queues(host, out, names, purged=0, dry_run=True)
+        _print_queues(host, out, names, purged=0, skipped=0, dry_run=True)
         return
-    purged = sum(host.perform(queues.purge, name=name, as_of=began).purged for name in names)
-    _print_queues(host, out, names, purged=purged)
+    results = [host.perform(queues.purge, name=name, as_of=began) for name in names]
+    purged = sum(result.purged for result in results)
+    skipped = sum(result.skipped for result in results)
+    _print_queues(host, out, names, purged=purged, skipped=skipped)
     out.info(f"purged {plural(purged, 'job')}")
+    if skipped:
+        out.info(queues.describe_skipped(skipped))
 
 
 def _require_known_queues(host: CommandHost, names: list[str]) -> None:

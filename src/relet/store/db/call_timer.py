@@ -72,3 +72,13 @@ def start_timer(timeout_us: int) -> CallTimer:
     if awaited_since := AWAITED_SINCE.get():
         AWAITED_SINCE.set(0)
     return CallTimer(awaited_since or steady(), timeout_us)
+
+
+def brief_lock_waits() -> CallTimer:
+    """Return a timer under which a wait for one of PostgreSQL's locks soon raises Contended.
+
+    Use it for background work that an application's open transaction can block, and that is tried again anyway.
+    """
+    timer = current_timer().copy()
+    timer.lock_wait_us = UNIQUE_KEY_WAIT_US
+    return timer

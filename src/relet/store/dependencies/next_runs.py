@@ -21,7 +21,7 @@ The functions here are generators that yield SQL statements and do no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -82,20 +82,32 @@ def keep_behind_duplicates(job_ids: Iterable[bytes]) -> SqlScript[set[bytes]]:
     return delayed
 
 
-def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
+def serialize_next_runs(jobs: Sequence[Row]) -> SqlScript[set[bytes]]:
     """Make each of these jobs wait for the other jobs with its unique key, so that they run one at a time.
 
     A unique key normally has only one job. But an option such as `rerun=True` keeps a duplicate to run later, and
-    concurrent enqueues cannot see each other's duplicates. This adds the dependencies that they missed.
+    an enqueue with an old snapshot, or by an earlier release, can miss it. This adds the missing dependencies.
 
     `jobs` lists waiting jobs as (id, task, stored unique key). The caller must have locked them. Returns the ids of the
     jobs that got a new dependency.
     """
     delayed: set[bytes] = set()
+    locked = {job_id for job_id, _, _ in jobs}
     for job_id, task, key in jobs:
         if key != base_key(key):
+            newer = yield from newer_holder(job_id, task, key)
+            if newer is not None and newer in locked and not (yield from waits_for([job_id], newer)):
+                delayed |= yield from wait_for_run([newer], job_id)
             delayed |= yield from _wait_for_duplicates(job_id, task, key)
     return delayed
+
+
+def newer_holder(job_id: bytes, task: str, stored_key: str) -> SqlScript[bytes | None]:
+    """Return the waiting job that should run after this next run, but took the plain key because it did not see it."""
+    if stored_key == base_key(stored_key):
+        return None
+    rows = yield SqlStep("unique_newer_holder", [_key_params(job_id, task, stored_key)], fetch=True)
+    return rows[0][0] if rows else None
 
 
 def _wait_for_duplicates(job_id: bytes, task: str, key: str) -> SqlScript[set[bytes]]:

@@ -113,6 +113,12 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             run_script(tx, record_uncounted((moved.job_id, RunResult.CANCELLED) for moved in purged))
             return len(purged)
 
+    @retry_transient
+    def count_unpurged(self, queue: str, window: Window, created_before: int, spared_task: str = "") -> int:
+        """Count the jobs that `purge_queue` has yet to cancel. It skips a job that another transaction has locked."""
+        selection = {"queue": queue, "created_before": created_before, "task": spared_task}
+        return self._read_rows(f"purge_count_{window.state}", **selection, **_bounds(window))[0][0]
+
     def request_worker_exit(self, session_id: bytes, action: str) -> bool:
         """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""
         return self._write_one("session_request", session_id=session_id, verb=action) > 0
@@ -187,10 +193,13 @@ def _purge_in_window(
 ) -> list[Moved]:
     state = window.state
     assert state is not None, "a purge reads one state at a time"
-    bounds = {"least": window.least or FIRST_ID, "before": window.before or LAST_ID}
-    locked = tx.all(f"purge_lock_{state}", limit=limit, **selection, **bounds)
+    locked = tx.all(f"purge_lock_{state}", limit=limit, **selection, **_bounds(window))
     if locked:
         rows = [{"job_id": job_id, "reason": reason} for job_id, _ in locked]
         for name in ("purge_finished", *CANCEL_STATEMENTS[state]):
             tx.many(name, rows)
     return [Moved(job_id, flags, State.CANCELLED) for job_id, flags in locked]
+
+
+def _bounds(window: Window) -> dict[str, bytes]:
+    return {"least": window.least or FIRST_ID, "before": window.before or LAST_ID}

@@ -84,7 +84,20 @@ def _write_jobs(
         if job.id not in kept:
             answers[job.id] = yield from enqueue_unique(job, external=external)
     yield from _write_remaining(ordered, batches, answers, _replaced_within_call(unique), external=external)
+    if external:
+        yield from _record_succeeded_parents(jobs, answers)
     return answers
+
+
+def _record_succeeded_parents(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
+    """Record which parents of the new jobs have already succeeded, because they may be deleted before the commit."""
+    rows = [
+        {"job_id": job.id}
+        for job in jobs
+        if answers[job.id].created and any(after.parent_id not in answers for after in job.after)
+    ]
+    done = Counter(child for (child,) in (yield SqlStep("edge_end_succeeded", rows, fetch=True)))
+    yield SqlStep("waiting_count", [{"job_id": child, "done": count} for child, count in done.items()], fetch=True)
 
 
 def enqueue_in(

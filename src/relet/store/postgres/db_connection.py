@@ -87,7 +87,14 @@ SET_STATEMENTS = frozenset(
     (
         *("insight_job", "job_state", "bulk_job_ties", "bulk_item_put", "flow_one", "stored_arguments"),
         *("lock_running", "lock_waiting", "lock_scheduled", "lock_ready", "lock_finished"),
-        *("cancel_request", "cancel_finished", "purge_finished", "uncounted_add", "edge_close_all"),
+        *(
+            "cancel_request",
+            "cancel_finished",
+            "purge_finished",
+            "uncounted_add",
+            "edge_close_all",
+            "edge_end_succeeded",
+        ),
         *("cancel_unique", "cancel_waiting", "cancel_scheduled", "cancel_ready"),
         *("reorder_job", "reorder_scheduled", "reorder_waiting", "reorder_due", "reorder_bounds"),
         *("recall_ready", "recall_scheduled", "postpone_scheduled", "gate_waiter_leave"),

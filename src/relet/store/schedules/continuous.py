@@ -16,7 +16,8 @@ from relet.job.job import options_of
 from relet.job.stored_texts import AUTOMATIC
 from relet.rules.schedules.schedule import Mode, Schedule
 from relet.store.db.contention import retry_transient
-from relet.store.db.db_connection import Tx
+from relet.store.db.db_connection import Tx, run_script
+from relet.store.dependencies.deferred_ends import update_schedule
 from relet.store.jobs.control import ControlMethods
 from relet.store.limits.budgets import budget_stopping_limits, budget_stopping_queue
 from relet.store.port.isolation import Selection
@@ -54,12 +55,13 @@ class ContinuousScheduleMethods(ControlMethods):
     """The store methods for continuous schedules."""
 
     @retry_transient
-    def record_passes(self, passes: Sequence[Passes]) -> None:
+    def record_passes(self, passes: Sequence[Passes]) -> list[Passes]:
         """Record that tasks with `continuous=True` have completed more iterations.
 
         Such a task runs as one long job that calls the task's function again and again. Each successful call counts as
         a success of the task's schedule, and resets the job's failure counters. Jobs whose run has ended in the
-        meantime are skipped.
+        meantime are skipped. Returns the reports that are dealt with. Repeat the others later, because another
+        transaction is saving their schedule.
 
         To avoid deadlocks, this locks jobs first and schedules second, like the transaction that finishes a job.
         """
@@ -67,13 +69,14 @@ class ContinuousScheduleMethods(ControlMethods):
             {"job_id": report.job_id, "session_id": report.session_id, "epoch": report.epoch}
             for report in sorted(passes, key=lambda report: report.job_id)
         ]
-        successes = [
-            {"schedule": report.schedule, "job_id": report.job_id, "n": report.passes}
-            for report in sorted(passes, key=lambda report: report.schedule)
-        ]
+        done: list[Passes] = []
         with self._db.write() as tx:
             tx.many("pass_reset_counters", counters)
-            tx.many("pass_record", successes)
+            for report in sorted(passes, key=lambda report: report.schedule):
+                if run_script(tx, update_schedule(report.schedule)):
+                    tx.run("pass_record", schedule=report.schedule, job_id=report.job_id, n=report.passes)
+                    done.append(report)
+        return done
 
     def trim_schedules(self, grace_us: int) -> list[SurplusRun]:
         """Cancel the endlessly looping jobs (`continuous=True`) that their schedules no longer need, and return them.

@@ -93,6 +93,24 @@ select r.job_id, r.flags from relet.ready r where r.queue = :queue and r.flags &
 order by r.rank, r.seq limit :limit
 for update skip locked;
 
+-- name: purge_count_waiting
+-- Count the jobs that `purge_lock_waiting` would return if none were locked.
+select count(*) from relet.waiting p
+where p.job_id < :before and p.job_id >= :least and p.queue = :queue and p.flags & 1024 = 0
+  and (select j.task <> :task and j.created_at < :created_before from relet.job j where j.id = p.job_id);
+
+-- name: purge_count_scheduled
+-- Count the jobs that `purge_lock_scheduled` would return if none were locked.
+select count(*) from relet.scheduled p
+where p.job_id < :before and p.job_id >= :least and p.queue = :queue and p.flags & 1024 = 0
+  and (select j.task <> :task and j.created_at < :created_before from relet.job j where j.id = p.job_id);
+
+-- name: purge_count_ready
+-- Count the jobs that `purge_lock_ready` would return if none were locked.
+select count(*) from relet.ready p
+where p.queue = :queue and p.flags & 1024 = 0
+  and (select j.task <> :task and j.created_at < :created_before from relet.job j where j.id = p.job_id);
+
 -- name: purge_finished
 -- Record a waiting, scheduled or ready job as cancelled, with the given reason.
 insert into relet.finished (job_id, outcome, epoch, attempt, finished_at, error)

@@ -92,6 +92,13 @@ select j.id from relet.job j where j.id = :parent_id
 union all
 select b.id from relet.batch b where b.id = :parent_id;
 
+-- name: edge_end_succeeded
+-- Record the outcome on the edges of a new job that its parents have already satisfied by succeeding.
+update relet.edge set outcome = 'succeeded'
+where child_id = :job_id and outcome is null and need = 'success'
+  and (select f.outcome from relet.finished f where f.job_id = parent_id) = 'succeeded'
+returning child_id;
+
 -- name: batch_new
 -- Create a batch, unless a repeated call already has. A batch without open jobs has ended from the start.
 insert into relet.batch (id, label, total, open, succeeded, dead, cancelled, created_at, ended_at)

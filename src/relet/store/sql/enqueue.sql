@@ -122,6 +122,15 @@ select :job_id, k.job_id from relet.unique_key k
 where k.scope = :task and k.key > :own_key and k.key < :key_end
   and (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id) is null;
 
+-- name: unique_newer_holder
+-- Return the waiting job that has the plain key although it was enqueued after the next run `:job_id`, unless that run
+-- waits for it. Its transaction had an old snapshot, which hid the next run.
+select k.job_id from relet.unique_key k
+lookup join relet.waiting w on w.job_id = k.job_id
+where k.scope = :task and k.key = :key
+  and (select j.created_at from relet.job j where j.id = k.job_id) > (select j.created_at from relet.job j where j.id = :job_id)
+  and (select 1 from relet.edge e where e.child_id = :job_id and e.parent_id = k.job_id) is null;
+
 -- name: unique_runs
 -- Return the jobs that have this unique key, with their stored keys, in the order in which they run.
 select k.job_id, k.key from relet.unique_key k where k.scope = :task and k.key >= :key and k.key < :key_end order by k.key;

@@ -18,9 +18,10 @@ update relet.session set lives = 1 where id = :session_id;
 
 -- name: unsuspect_ready
 -- The next statements remove one suspicion from each job that was suspected when this session was ended, whatever state
--- the job is in now.
+-- the job is in now. A locked job with a unique key (flag 1) is skipped, because an application may hold that lock.
 update relet.ready set suspicions = suspicions - 1
-where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id);
+where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id)
+  and (flags & 1 = 0 or (select 1 from relet.ready l where l.job_id = relet.ready.job_id for update skip locked) = 1);
 
 -- name: unsuspect_running
 update relet.running set suspicions = suspicions - 1
@@ -28,11 +29,13 @@ where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s
 
 -- name: unsuspect_scheduled
 update relet.scheduled set suspicions = suspicions - 1
-where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id);
+where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id)
+  and (flags & 1 = 0 or (select 1 from relet.scheduled l where l.job_id = relet.scheduled.job_id for update skip locked) = 1);
 
 -- name: unsuspect_waiting
 update relet.waiting set suspicions = suspicions - 1
-where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id);
+where suspicions > 0 and job_id in (select s.job_id from relet.suspect s where s.session_id = :session_id)
+  and (flags & 1 = 0 or (select 1 from relet.waiting l where l.job_id = relet.waiting.job_id for update skip locked) = 1);
 
 -- name: suspects_clear
 -- Delete the list of the jobs that were suspected for a session's death.

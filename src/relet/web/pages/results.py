@@ -14,6 +14,7 @@ import msgspec
 from relet.formats.moment import is_now
 from relet.operations.bulk_changes import BULK_KINDS
 from relet.operations.operation import AnyOperation
+from relet.operations.queues import describe_skipped
 from relet.operations.retries import still_cancelled_text
 from relet.records.admin import HoldChange
 from relet.records.dead import DeadJob
@@ -132,7 +133,12 @@ def _count_message(verb: str, answer: Mapping[str, Any]) -> str:
     if "causes" in answer:
         letters = f"; {plural(answer['jobs'], 'dead letter')} {'resolved' if verb == 'mute' else 'reopened'}"
         return f"{plural(answer['causes'], 'cause')} {past_tense(verb)}{letters if answer['jobs'] else ''}."
-    return f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled." if "purged" in answer else ""
+    return _purge_text(answer) if "purged" in answer else ""
+
+
+def _purge_text(answer: Mapping[str, Any]) -> str:
+    text = f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled."
+    return f"{text} {describe_skipped(answer['skipped'])}" if answer["skipped"] else text
 
 
 # ── Undo ──
