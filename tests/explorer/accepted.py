@@ -1,0 +1,17 @@
+"""List the findings that are known, and that neither lose nor repeat work. A search counts them, but does not fail."""
+
+import re
+
+ACCEPTED = {
+    r"rate: a limit did not count the restart of a requeued job": (
+        "A job that its worker has lost or given back keeps its slot, and is not admitted a second time."
+    ),
+    r"stall: the relay waits in (unique_lock|idempotency_\w+) for .*": (
+        "Like any enqueue, it waits for its key. After the lock timeout, which is off here, independent rows go ahead."
+    ),
+}
+"""Patterns for kinds of finding, each with the reason why it is acceptable."""
+
+
+def is_accepted(kind: str) -> bool:
+    return any(re.fullmatch(pattern, kind) for pattern in ACCEPTED)
