@@ -7,7 +7,7 @@ alter table relet.flow add column revived_from text;
 alter table relet.attempt add column flow_version integer;
 alter table relet.bulk_item add column sort_id uuid;
 
-create index dead_latest on relet.dead (failed_at, job_id);
+create index dead_latest on relet.dead (failed_at, job_id) where failed_at <> -1;
 create index bulk_item_order on relet.bulk_item (action_id, outcome, coalesce(sort_id, job_id));
 
 -- These functions run with their caller's privileges. A database's default privileges may not include this grant.

@@ -227,8 +227,8 @@ create table relet.dead (
 create index dead_failed on relet.dead (failed_at) where resolved = 0;
 -- Lets retention find the old resolved dead letters without reading all the others.
 create index dead_resolved on relet.dead (resolved_at) where resolved = 1;
--- Lists the dead letters, the latest failure first.
-create index dead_latest on relet.dead (failed_at, job_id);
+-- Lists the dead letters, the latest failure first. Its condition keeps other statements from choosing it.
+create index dead_latest on relet.dead (failed_at, job_id) where failed_at <> -1;
 
 -- The default partitions hold jobs whose day has no partition, and jobs that are still needed when their day is
 -- dropped.

@@ -99,7 +99,7 @@ limit :limit;
 -- Return the matching dead letters between two positions, the latest failure first (index dead_latest, backwards).
 select d.failed_at, d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
 from relet.dead d
-where (d.failed_at, d.job_id) < (:before_at, :before) and (d.failed_at, d.job_id) >= (:least_at, :least)
+where d.failed_at <> -1 and (d.failed_at, d.job_id) < (:before_at, :before) and (d.failed_at, d.job_id) >= (:least_at, :least)
   and relet.dead_may_match()
   and (:text_like = '%' or (select relet.may_mention() from relet.job j where j.id = d.job_id))
 order by d.failed_at desc, d.job_id desc
@@ -107,7 +107,7 @@ limit :limit;
 
 -- name: dead_latest_window
 -- Return the position that comes `:n` dead letters after another (index dead_latest, backwards).
-select d.failed_at, d.job_id from relet.dead d where (d.failed_at, d.job_id) < (:before_at, :before)
+select d.failed_at, d.job_id from relet.dead d where d.failed_at <> -1 and (d.failed_at, d.job_id) < (:before_at, :before)
 order by d.failed_at desc, d.job_id desc limit 1 offset :n;
 
 -- name: dead_latest_below

@@ -193,8 +193,8 @@ create table relet_dead (
 create index relet_dead_failed on relet_dead (failed_at) where resolved = 0;
 -- Lets retention find the old resolved dead letters without reading all the others.
 create index relet_dead_resolved on relet_dead (resolved_at) where resolved = 1;
--- Lists the dead letters, the latest failure first.
-create index relet_dead_latest on relet_dead (failed_at, job_id);
+-- Lists the dead letters, the latest failure first. Its condition keeps other statements from choosing it.
+create index relet_dead_latest on relet_dead (failed_at, job_id) where failed_at <> -1;
 
 
 -- ---------------------------------------------------------------------------------------------------------------------
