@@ -312,7 +312,7 @@ def test_group_inherits_probes_only_with_the_command_that_they_fit(tmp_path: Pat
     assert list(found(same, "command")) == [["celery", "worker"], ["ping"]]
     assert list(found(own, "command")) == [["other"], ["check"]]
     assert native["args"][:3] == ["up", "--only", "mail"]
-    assert [command[0] for command in found(native, "command")] == ["relet", "check", "relet"]
+    assert [command[0] for command in found(native, "command")] == ["relet", "relet", "check", "relet"]
     assert "replicas" not in made["relet-worker-same"]
 
 

@@ -571,10 +571,12 @@ def scan_latest_dead(store: Store, wanted: DeadFilter, before: DeadPosition | No
     size = wanted.limit
     while position is not None:
         size = min(_GROWTH * size, SCAN_WINDOW)
-        rows, position = store.insights.latest_dead(wanted, position, size)
-        yield Page(rows, position.job_id if position else None, len(rows) or size)
+        end = store.insights.dead_window(position, size)
+        while position is not None and position != end:
+            rows, position = store.insights.latest_dead(wanted, position, end)
+            yield Page(rows, position.job_id if position else None, size if end and position == end else 0)
+            wanted = replace(wanted, limit=max(wanted.limit, min(2 * wanted.limit, PAGE_SIZE)))
         pause(size // _JOBS_PER_PAUSE_US)
-        wanted = replace(wanted, limit=max(wanted.limit, min(2 * wanted.limit, PAGE_SIZE)))
 
 
 def count_dead(store: Store, wanted: DeadFilter, cap: int) -> int:

@@ -48,24 +48,28 @@ class DeadLetterReading(StoreMethods):
                 rows = tx.all("dead_page", before=before, limit=size, text_like=text_like, **_conditions(wanted))
             return [_dead_row(row) for row in rows]
 
-    def latest_dead(
-        self, wanted: DeadFilter, before: DeadPosition, window: int
-    ) -> tuple[list[DeadRow], DeadPosition | None]:
-        """Return a page of matching dead letters, the latest failure first, and where to continue (None at the end).
+    def dead_window(self, before: DeadPosition, count: int) -> DeadPosition | None:
+        """Return the position at which `latest_dead` must stop to search only `count` letters, or None for the end."""
+        rows = self._read_rows("dead_latest_window", before_at=before.failed_at, before=before.job_id, n=count)
+        return DeadPosition(*rows[0]) if rows else None
 
-        About `window` letters are searched, so the page may be short. The filter's `before` and `least` are ignored.
+    def latest_dead(
+        self, wanted: DeadFilter, before: DeadPosition, end: DeadPosition | None
+    ) -> tuple[list[DeadRow], DeadPosition | None]:
+        """Return a page of the matching dead letters between two positions, the latest failure first.
+
+        Also return where to continue, which is `end` after the last page. The filter's `before` and `least` are ignored.
         """
         size = page_size(wanted.limit)
+        least_at, least = end or (0, FIRST_ID)
+        bounds = {"before_at": before.failed_at, "before": before.job_id, "least_at": least_at, "least": least}
         with self._db.read() as tx:
-            top = {"before_at": before.failed_at, "before": before.job_id}
-            end = next((DeadPosition(*row) for row in tx.all("dead_latest_window", n=window, **top)), None)
-            least_at, least = end or (0, FIRST_ID)
             rows = tx.all(
                 "dead_latest",
                 limit=size,
                 error_like=like_pattern(wanted.error_like),
                 text_like=mention_pattern(wanted.mentions),
-                **(_conditions(wanted) | top | {"least_at": least_at, "least": least}),
+                **(_conditions(wanted) | bounds),
             )
             job_ids = [job_id for _, job_id, task, error in rows if _error_matches(wanted, task, error)]
             letters = [_dead_row(row) for row in tx.each("dead_letter", job_params(job_ids))]
