@@ -234,7 +234,7 @@ def test_worker_that_was_presumed_dead_returns_while_its_job_is_locked(store: St
 
 
 def test_inbox_row_with_a_locked_key_is_left_for_later(bed: PostgresBed, store: Store, other: Store):
-    builder = InboxJobs(BUILDER)
+    builder = InboxJobs({"ship": test_inbox.ship}, IDS, test_inbox.app.clock)
     task = ProcessInbox(builder, lambda again: None, lambda *_, **__: None)
     test_inbox.insert(bed, "ship", ({"order": 1}, None))
     request = other.begin()
