@@ -6,6 +6,9 @@ ACCEPTED = {
     r"rate: a limit did not count the restart of a requeued job": (
         "A job that its worker has lost or given back keeps its slot, and is not admitted a second time."
     ),
+    r"deadlock: (bulk )?delete in lock_finished, maintenance in erase_jobs": (
+        "An operator deletes a job while it is being pruned. Whichever is rolled back is repeated."
+    ),
     r"stall: the relay waits in (unique_lock|idempotency_\w+) for .*": (
         "Like any enqueue, it waits for its key. After the lock timeout, which is off here, independent rows go ahead."
     ),

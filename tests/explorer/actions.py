@@ -5,6 +5,8 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from relet import App
+from relet.operations import queues
+from relet.operations.python import run_operation
 from relet.runtime.clock import SECOND
 from tests.explorer.history import PENDING, UNFINISHED
 from tests.explorer.tasks import RATE
@@ -53,7 +55,7 @@ ACTIONS = {
     # Many jobs
     "cancel all": Action(lambda app: app.jobs.cancel(args={"customer": "ann"}), discards=True),
     "retry all": Action(lambda app: app.dead.retry_all(dependents=True)),
-    "purge": Action(lambda app: app.queues["default"].purge(), discards=True),
+    "purge": Action(lambda app: run_operation(app, queues.purge, None, name="default"), discards=True),
     "bulk cancel": Action(lambda app: _bulk_and_undo(app, "cancel"), discards=True),
     "bulk snooze": Action(lambda app: _bulk_and_undo(app, "snooze", due="5m")),
     "bulk prioritize": Action(lambda app: _bulk_and_undo(app, "prioritize", priority="high")),

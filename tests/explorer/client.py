@@ -10,6 +10,7 @@ import psycopg
 from relet.maintain.outbox import KEEP_RECEIPTS_US, OutboxRelay
 from relet.runtime.clock import ManualClock
 from tests.explorer.actions import ACTIONS, SCHEDULE
+from tests.explorer.checks.states import check_purge
 from tests.explorer.history import Batch, Message, Write
 from tests.explorer.maintenance import MAINTENANCE
 from tests.explorer.process import Process
@@ -38,7 +39,7 @@ class _Interrupted(Exception):
 
 
 class Client(Process):
-    """Performs every operation except `Work`. Producers and operators use only the public API."""
+    """Performs every operation except `Work`."""
 
     def __init__(self, number: int, server: Server, workers: Sequence[Worker], cleanup: ExitStack) -> None:
         super().__init__(f"client{number}", server, cleanup)
@@ -156,9 +157,12 @@ class Client(Process):
             return
         history.attempted.add(operation.action)
         tick = self.server.ticks
+        began = history.moment()
         answer = action.perform(self.app, job.id) if action.states else action.perform(self.app)
         if operation.action == "cancel" and answer:
             job.cancelled = min(job.cancelled, history.moment())
+        if operation.action == "purge":
+            check_purge(history, began, answer.skipped)
         if operation.action == "pause":
             history.queue_pauses.setdefault(tick, history.moment())
 

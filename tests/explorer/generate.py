@@ -98,9 +98,13 @@ class OperationSource:
         states = ("waiting", "scheduled", "ready") if self._style.has("rates", "expiry") else ("waiting", "scheduled")
         if all(job.is_undo for job in self._history.jobs_in(*states)):
             return None
-        usual = ("resolve", "deliver", "promote") if self._style.has("flows", "mailbox") else ("resolve", "promote")
+        tasks = ["resolve"]
+        if self._style.has("flows", "mailbox"):
+            tasks.append("deliver")
+        if self._style.has("fair"):
+            tasks.append("wake held")
         extra = self._rng.choice(("fan out", "fan out", "fan out", "cancels", "sweep lines", "repair"))
-        return Maintain(at=at, tasks=(*usual, extra), ticks=self._chance(0.5))
+        return Maintain(at=at, tasks=(*tasks, "promote", extra), ticks=self._chance(0.5))
 
     def _prune(self, at: int) -> Maintain | None:
         return Maintain(at=at, tasks=("prune",)) if self._history.jobs_in("succeeded", "cancelled", "dead") else None

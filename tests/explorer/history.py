@@ -86,6 +86,7 @@ class Job:
     task: str
     first_seen: int
     state: str | None = None
+    last_moved: int = 0
     error: str = ""
     options: dict[str, Any] = field(default_factory=dict)
     has_ended: bool = False
@@ -181,5 +182,6 @@ class History:
         if job.has_succeeded and state != "deleted":
             self.report.add_finding("safety: a job came back after its success", job.label)
         job.state = state
+        job.last_moved = self.moment()
         job.has_ended |= state not in UNFINISHED
         job.has_succeeded |= state == "succeeded"

@@ -27,12 +27,13 @@ MAINTENANCE: dict[str, Callable[[Store, Ids], object]] = {
     "deliver": lambda store, _: store.deliver(BATCH),
     "promote": lambda store, _: store.promote(BATCH),
     "fan out": lambda store, _: store.continue_fan_out(),
+    "wake held": lambda store, _: store.wake_held(BATCH),
     "fire": lambda store, ids: store.fire_due(ids.jobs, 10),
     "prune": _prune,
     "sweep lines": lambda store, _: store.sweep_lines("", BATCH),
     "repair": _repair,
 }
-FREQUENT = ("cancels", "fan out", "resolve", "deliver", "promote")
+FREQUENT = ("cancels", "fan out", "resolve", "deliver", "wake held", "promote")
 """The tasks that a job may rely on, because a worker runs them at least once a second."""
 SWEEPS = ("sweep lines", "repair")
 """The tasks that only mend what should not have happened."""

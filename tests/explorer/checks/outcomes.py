@@ -8,7 +8,7 @@ from uuid import UUID
 
 from relet import App
 from tests.explorer.actions import DISCARDING
-from tests.explorer.history import UNFINISHED, Enqueued, History
+from tests.explorer.history import UNFINISHED, Enqueued, History, Job
 from tests.explorer.tasks import ATOMIC_TASKS, LAST_PIECE, PIECES
 
 Violations = Iterator[tuple[str, object]]
@@ -85,8 +85,17 @@ def _check_errors(history: History) -> Violations:
             parent = history.jobs.get(UUID(found[1]))
             if parent and parent.has_succeeded:
                 yield "a job was skipped because its successful parent was deleted", job.label
-        if job.state == "dead" and not _EXPECTED_DEATH.search(job.error):
+        if job.state == "dead" and not (_EXPECTED_DEATH.search(job.error) or _was_rightly_refused(history, job)):
             yield "a job died of an error that its task did not raise", f"{job.label}: {job.error}"
+
+
+def _was_rightly_refused(history: History, job: Job) -> bool:
+    """Return whether the relay has refused a job whose parent is gone, as a direct enqueue would have."""
+    found = re.search(r"relayed from the outbox: .* no job or batch (\S+)", job.error)
+    if found is None:
+        return False
+    parent = history.jobs.get(UUID(found[1]))
+    return parent.state == "deleted" if parent else history.has_attempted(*_DELETING)  # A batch or an alias.
 
 
 def _check_sagas(history: History, app: App) -> Violations:

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.explorer.history import History, Job
+from tests.explorer.history import PENDING, History, Job
 from tests.store.invariants import check_invariants
 
 
@@ -39,6 +39,14 @@ def _capacities_used(history: History, job: Job) -> Iterator[_Capacity]:
             yield _Capacity("limit", (limit, key), sizes[limit])
     if job.state == "running" and history.began_with("limit queue"):
         yield _Capacity("queue limit", size=2)
+
+
+def check_purge(history: History, began: int, skipped: int) -> None:
+    """Check that a purge has counted the jobs that it has left where they were. It spares undo jobs."""
+    history.refresh()
+    left = [job.label for job in history.jobs_in(*PENDING) if job.last_moved < began and not job.is_undo]
+    if len(left) > skipped:
+        history.report.add_finding("safety: a purge skipped a job without saying so", left)
 
 
 def check_rows(history: History) -> None:
