@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.explorer.history import History, Job
+from tests.explorer.history import PENDING, History, Job
 from tests.store.invariants import check_invariants
 
 
@@ -41,6 +41,14 @@ def _capacities_used(history: History, job: Job) -> Iterator[_Capacity]:
         yield _Capacity("queue limit", size=2)
 
 
+def check_purge(history: History, began: int, skipped: int) -> None:
+    """Check that a purge has counted the jobs that it has left where they were. It spares undo jobs."""
+    history.refresh()
+    left = [job.label for job in history.jobs_in(*PENDING) if job.last_moved < began and not job.is_undo]
+    if len(left) > skipped:
+        history.report.add_finding("safety: a purge skipped a job without saying so", left)
+
+
 def check_rows(history: History) -> None:
     """Check the invariants that all tests of the store share."""
     try:
@@ -58,6 +66,8 @@ def _has_explanation(history: History, message: str) -> bool:
         return any(each.then == "again" for each in history.messages.values())
     if "finished parent" in message:  # The fan-out has yet to reach the child.
         return bool(history.server.rows("select from relet.crowd"))
+    if "counts wrong" in message:  # A caller's transaction has replaced a member, and left a note for its batch.
+        return bool(history.server.rows("select from relet.adapter_value where starts_with(key, 'deferred-end:')"))
     if "free capacity" in message:  # A caller's transaction has given up a slot, which maintenance has yet to free.
         return bool(history.server.rows("select from relet.slot where epoch < 0"))
     return False
