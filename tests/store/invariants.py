@@ -71,6 +71,7 @@ class _Snapshot:
             gates,
             rules,
             self.retried,
+            self.fan_outs,
         ) = bed.all_rows(
             [f"select {columns} from relet.{name}" for name, columns in selects.items()]
             + [f"select distinct job_id from relet.{name}" for name in left]
@@ -87,6 +88,7 @@ class _Snapshot:
             + ["select limit_name, key, next_at, paused_until from relet.gate"]
             + ["select name, concurrency, rates, paused_until from relet.limit_rule"]
             + ["select job_id from relet.log_line where substr(message, 1, 21) = 'retried from the dead'"]
+            + ["select parent_id from relet.crowd"]
         )
         read = {
             name: {row[0]: dict(zip(columns.split(", "), row, strict=True)) for row in rows}
@@ -173,7 +175,11 @@ def _check_edges(found: _Snapshot) -> None:
         if outcome is None:
             open_edges[child] += 1
             assert child in waiting, f"{name} is open, and its child does not wait (I10)"
-            if waiting[child][1] == 1 and not (hold and parent in retryable_batches):
+            if (
+                waiting[child][1] == 1
+                and (parent,) not in found.fan_outs
+                and not (hold and parent in retryable_batches)
+            ):
                 where = [place for place in STATE_TABLES if parent in found.places[place]]
                 lives = parent in open_batches or where[:1] in ([p] for p in LIVE) or (hold and where == ["dead"])
                 assert lives, f"{name} waits for a finished parent (I10)"

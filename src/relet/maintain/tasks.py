@@ -282,7 +282,7 @@ class ProcessFanOut:
     """Tell dependent jobs that their parent job has finished.
 
     The transaction that finishes the parent normally does this. This task takes over if there are too many dependent
-    jobs for one transaction.
+    jobs for one transaction, or if an application's open transaction was in the way.
     """
 
     name = "notify children"

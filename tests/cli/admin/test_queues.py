@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import psycopg
+import pytest
+
+from relet import App
 from relet.clock import SECOND
 from relet.job.job import Options
 from relet.job.state import State
@@ -161,3 +165,23 @@ def test_tenant_weight_that_is_not_a_number_from_1_to_1000_is_rejected(cli: Cli,
     for weight in ("0", "1001", "much"):
         ran = cli("queues", "share", "email", "acme", weight)
         assert (ran.status, "1 to 1,000" in ran.err) == (2, True)
+
+
+def test_purge_reports_the_locked_jobs_that_it_skips(
+    cli: Cli, kept_pg_url: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with App(kept_pg_url) as app, psycopg.connect(kept_pg_url) as request:
+
+        @app.task(name="index", unique="{shop}", rerun=True)
+        def index(shop: int) -> None: ...
+
+        ready = index.enqueue(1)
+        index.options(delay="1h").enqueue(2)
+        index.options(after=[ready]).enqueue(3)
+        index.enqueue(4)
+        app.enqueue_many([index.call(shop) for shop in (1, 2, 3)], tx=request)
+
+        answer = cli("queues", "purge", "default", "--yes", "--json", "--url", kept_pg_url).json
+        assert (answer["purged"], answer["skipped"]) == (1, 3)
+        assert app.queues["default"].purge() == 0
+        assert "Skipped 3 jobs that another transaction has locked" in caplog.text

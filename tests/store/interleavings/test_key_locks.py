@@ -181,13 +181,26 @@ def test_newest_arguments_run_last_if_a_snapshot_hides_a_next_run(
     worker = Worker(store)
     put_new(store, unique="k")
     claim, request = worker.take(), with_old_snapshot(other)
+    bed.advance(-1)  # The snapshot also freezes the manual clock, so this makes the next run the older job.
     committed(lambda on: put_new(on, unique="k", rerun=True, args="[2]"))(store)
     worker.end(claim)
-    bed.advance(1)
     put_new(request.store, unique="k", rerun=True, args="[3]")
     request.commit()
-    bed.advance(1)
+    bed.advance(2)
     if has_later_call:
         store.resolve_dependencies(100)
         put_new(store, unique="k", rerun=True, args="[4]")
     assert arguments_in_run_order(store) == ["[2]", "[3]", "[4]"][: 2 + has_later_call]
+
+
+def test_calls_that_add_parents_do_not_deadlock_over_the_search_for_cycles(
+    bed: PostgresBed, store: Store, other: Store
+):
+    after = (After(put_new(store, unique="parent")),)
+    put(store, new(unique="a"), new(unique="b"))
+    first = other.begin()
+    put_new(first.store, unique="a", rerun=True, after=after)
+    second = start(bed, committed(lambda on: put_new(on, unique="b", rerun=True, after=after)))
+    put_new(first.store, unique="b", rerun=True, after=after)
+    first.commit()
+    second.finish()

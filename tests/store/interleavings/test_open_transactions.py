@@ -13,7 +13,7 @@ from relet.job.job import After, NewBatch, Options, ParentEnd
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.maintain.inbox import ProcessInbox
-from relet.rules.schedules.schedule import Mode
+from relet.rules.schedules.schedule import Mode, ScheduleKind
 from relet.store.dependencies import resolve
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import Store, StoreTransaction
@@ -196,7 +196,7 @@ def test_run_ends_while_its_schedule_is_being_saved(store: Store, other: Store, 
 
 def test_deferred_failure_disables_its_schedule_before_the_next_due_time(bed: PostgresBed, store: Store, other: Store):
     worker = manual_worker(store)
-    declare(store, schedule(max_failures=1))
+    declare(store, schedule(max_failures=1, kind=ScheduleKind.SCHEDULE))
     fire(store)
     request = other.begin()
     request.store.delete_schedule("report")

@@ -32,7 +32,7 @@ from relet.job.stored_texts import DUE
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies.key_locks import lock_free_keys, lock_keys
 from relet.store.dependencies.stored_keys import base_key, key_range, next_key
-from relet.store.dependencies.waits import waits_for, waits_for_dead_job
+from relet.store.dependencies.waits import waits_apart_from_key, waits_for, waits_for_dead_job
 
 # ── Next runs ──
 
@@ -96,7 +96,7 @@ def serialize_next_runs(jobs: Sequence[Row]) -> SqlScript[set[bytes]]:
     for job_id, task, key in jobs:
         if key != base_key(key):
             newer = yield from newer_holder(job_id, task, key)
-            if newer is not None and newer in locked and not (yield from waits_for([job_id], newer)):
+            if newer is not None and newer in locked and not (yield from waits_apart_from_key(job_id, newer)):
                 delayed |= yield from wait_for_run([newer], job_id)
             delayed |= yield from _wait_for_duplicates(job_id, task, key)
     return delayed

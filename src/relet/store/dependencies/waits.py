@@ -52,6 +52,11 @@ def waits_for_any(waiters: Collection[bytes], awaited: Collection[bytes], max_de
     return (yield from _Search(awaited).starting_at(waiters, max_depth=max_depth))
 
 
+def waits_apart_from_key(waiter: bytes, awaited: bytes) -> SqlScript[bool]:
+    """Return whether `waiter` waits for `awaited` for any reason except being stored behind it under their unique key."""
+    return (yield from _Search({awaited}, retried={awaited}).starting_at([waiter]))
+
+
 def waits_for_dead_job(waiter: bytes, dead_job: bytes) -> SqlScript[bool]:
     """Return whether the job `waiter` depends, directly or indirectly, on a dead job that is being retried.
 

@@ -438,6 +438,7 @@ create index idempotency_key_job on relet.idempotency_key (job_id);
 
 -- The values and locks of adapters, such as the results of another library's tasks. Other expiring notes are kept here
 -- too: workers' reports on outboxes and blocked runs, and the links from jobs to the audit entries that corrected them.
+-- So are the ends of jobs that their schedule or batch has yet to count.
 create table relet.adapter_value (
     key text collate "C" not null,
     field text collate "C" not null,
