@@ -54,7 +54,7 @@ ROUTES: dict[str, Callable[[Store], bytes]] = {
     "single": lambda store: put_new(store, unique="k"),
     "idempotent": lambda store: put_new(store, unique="k", idempotency_key="once"),
     "bulk": lambda store: put(store, new(unique="k"), new(unique="other"))[0],
-    "large bulk": lambda store: put(store, new(unique="k"), *(new(unique=str(n)) for n in range(101)))[0],
+    "large bulk": lambda store: put(store, new(unique="k"), *(new(unique=str(n)) for n in range(10)))[0],
     "general": lambda store: put(store, new(unique="k", rerun=True), new())[0],
 }
 

@@ -79,6 +79,6 @@ def brief_lock_waits() -> CallTimer:
 
     Use it for background work that an application's open transaction can block, and that is tried again anyway.
     """
-    timer = current_timer().copy()
+    timer = CallTimer(steady())
     timer.lock_wait_us = UNIQUE_KEY_WAIT_US
     return timer

@@ -1652,7 +1652,7 @@ declare
     has_held_keys boolean := false;
     lock_rows tid[];
 begin
-    if sees_commits and cardinality(keys) > 100 then
+    if sees_commits and cardinality(keys) > 10 then
         return query select * from relet.held_unique_keys(tasks, keys, if_free);
         has_held_keys := found;
     else
