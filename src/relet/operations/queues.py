@@ -175,16 +175,16 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
     spared_task = webhook.TASK if spares_deliveries else ""
     purged = 0
     with bulk.counting(call) as count:
-        # A job can move to a state that was already purged, so repeat until a pass finds nothing.
+        # A job can move to a state that was already purged, so repeat until only locked jobs are left.
         while True:
             before_pass = purged
             for more in _purge_once(call, name, created_before, spared_task):
                 purged += more
                 count(more)
-            if purged == before_pass:
-                break
-    skipped = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in _purge_windows(call))
-    return Purged(name, purged, skipped)
+            parts = _purge_windows(call)
+            left = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in parts)
+            if not left or purged == before_pass:
+                return Purged(name, purged, skipped=left)
 
 
 def describe_skipped(count: int) -> str:
