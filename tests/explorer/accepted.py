@@ -9,6 +9,10 @@ ACCEPTED = {
     r"deadlock: (bulk )?delete in lock_finished, maintenance in erase_jobs": (
         "An operator deletes a job while it is being pruned. Whichever is rolled back is repeated."
     ),
+    r"rows: idempotency_key has rows of jobs that are gone": (
+        "A duplicate gives its idempotency key to a job that ends and is deleted before the duplicate's transaction "
+        "commits. The key then outlives the job, and goes on answering repeats of that call."
+    ),
     r"stall: the relay waits in (unique_lock|idempotency_\w+) for .*": (
         "Like any enqueue, it waits for its key. After the lock timeout, which is off here, independent rows go ahead."
     ),

@@ -55,7 +55,7 @@ class CallSource:
     def _draw_options(self, call: Call) -> dict[str, Any]:
         rng = self._rng
         options: dict[str, Any] = {}
-        if self._sometimes(0.85, "unique", *BUSY_KEYS):
+        if self._style.has(*BUSY_KEYS) or self._sometimes(0.85, "unique"):
             options |= {"unique": rng.choice(self._style.keys), **rng.choice(self._style.conflicts)}
         if self._sometimes(0.75, "order"):
             options |= {"order": rng.choice(self._style.keys), **rng.choice(({}, {"order_on_dead": "continue"}))}

@@ -55,6 +55,10 @@ class Execution:
         self._step_lock = RLock()  # An async flow uses several threads.
         self.thread.start()
 
+    @property
+    def is_paused_inside(self) -> bool:
+        return self.blockers == {self._server.pid}
+
     def log(self, text: str) -> None:
         self._scheduler.report.log(self.name, text)
 
@@ -146,7 +150,7 @@ class Execution:
         self._use(connection)
         while self.is_blocked():
             self._suspend()
-            if self.blockers == {self._server.pid}:
+            if self.is_paused_inside:
                 self._end_inner_pause()
                 self.log(f"(rest of {self.statement})")
 

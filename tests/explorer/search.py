@@ -5,12 +5,11 @@ from copy import deepcopy
 from dataclasses import dataclass
 from random import Random
 
-from tests.explorer.execution import APPLICATION
 from tests.explorer.explorer import Explorer
 from tests.explorer.generate import OperationSource
 from tests.explorer.history import STATE_ROWS
 from tests.explorer.pauses import RandomPauses
-from tests.explorer.program import Act, Operation, Program
+from tests.explorer.program import Act, Operation, Program, Request
 from tests.explorer.report import Report
 from tests.explorer.themes import Style
 
@@ -75,13 +74,11 @@ class Search:
             yield source.draw(at)
 
     def _describe_situation(self) -> Hashable:
-        """Return which kinds of job exist, which operations are paused, and which hide an uncommitted dependency."""
-        paused = frozenset(
-            (execution.operation.kind, execution.statement == APPLICATION and "enqueue_edge" in execution.counts)
-            for execution in self._explorer.scheduler.active
-            if not execution.blockers
-        )
-        return frozenset(self._explorer.server.rows(_KINDS_OF_JOBS)), paused
+        """Return which kinds of job exist, and what the paused producers know or hide."""
+        producers = [each for each in self._explorer.scheduler.active if isinstance(each.operation, Request)]
+        has_old_snapshot = any(each.is_paused_inside for each in producers)
+        hides_dependency = any("enqueue_edge" in each.counts and "commit" not in each.counts for each in producers)
+        return frozenset(self._explorer.server.rows(_KINDS_OF_JOBS)), has_old_snapshot, hides_dependency
 
     def _record_visit(self, key: Hashable, style: Style) -> None:
         program = self._explorer.history.report.program

@@ -25,7 +25,7 @@ BUSY_KEYS: dict[str, dict[str, Any]] = {
     "debounce": {"debounce": "5m"},
     "replace": {"on_conflict": "replace", "rerun": True},
 }
-"""The features in which nearly all calls have the same unique key, with these options."""
+"""The features in which all calls have the same unique key, with these options."""
 FEATURES = {
     **dict.fromkeys(BUSY_KEYS, Feature()),
     "duplicates": Feature(),  # Some calls on a busy key have no such option.
@@ -106,5 +106,5 @@ class Style:
         if self.has("outbox"):
             return rng.choice((("outbox",), ("outbox", "outbox", None), ("outbox", "outbox", "app")))
         if self.has(*BUSY_KEYS):
-            return rng.choice((usual, usual, (None, "read_committed", "app")))
+            return rng.choice(((None,), usual, usual, (None, "read_committed", "app")))
         return rng.choice(((None,), usual, usual, usual, (None, "app"), (None, "repeatable_read")))
