@@ -13,6 +13,9 @@ ACCEPTED = {
         "A duplicate gives its idempotency key to a job that ends and is deleted before the duplicate's transaction "
         "commits. The key then outlives the job, and goes on answering repeats of that call."
     ),
+    r"stall: a reclaim waits .* the open transaction of a checkpoint": (
+        "A job must not change hands before its checkpoint commits. The server ends such a transaction if it stays idle."
+    ),
     r"stall: the relay waits in (unique_lock|idempotency_\w+) for .*": (
         "Like any enqueue, it waits for its key. After the lock timeout, which is off here, independent rows go ahead."
     ),

@@ -4,7 +4,7 @@ Only one operation runs at a time: the one with the earliest due position that d
 scheduling (Burckhardt and others, 2010), with the due position as the priority.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 from relet.runtime.clock import MS
@@ -104,12 +104,19 @@ class Scheduler:
 
     def _check_for_stalls(self) -> None:
         for execution in self.active:
-            for holder in self.owners_of(execution.blockers) if execution.duty else ():
-                wait = f"stall: {execution.duty} waits in {execution.statement}"
-                if holder.statement == APPLICATION:
-                    self.report.add_finding(f"{wait} for the open transaction of {holder.operation.kind}")
-                elif not holder.duty and any(each.statement == APPLICATION for each in self.owners_of(holder.blockers)):
-                    self.report.add_finding(f"{wait} for {_describe(holder)}, which waits for an open transaction")
+            if execution.duty:
+                for cause in self._open_transactions_ahead_of(execution, (execution,)):
+                    self.report.add_finding(f"stall: {execution.duty} waits in {execution.statement} for {cause}")
+
+    def _open_transactions_ahead_of(self, waiter: Execution, chain: tuple[Execution, ...]) -> Iterator[str]:
+        """Describe each chain of waits that ends at the application's own code."""
+        for holder in self.owners_of(waiter.blockers):
+            if holder.statement == APPLICATION:
+                owner = "a checkpoint" if holder.previous_statement == "value_write" else holder.operation.kind
+                yield f"the open transaction of {owner}"
+            elif holder not in chain:
+                for cause in self._open_transactions_ahead_of(holder, (*chain, holder)):
+                    yield f"{_describe(holder)}, which waits for {cause}"
 
     def note_deadlock(self, pids: set[int]) -> None:
         self.report.add_finding(f"deadlock: {', '.join(sorted(map(_describe, self.owners_of(pids))))}")

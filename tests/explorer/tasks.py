@@ -93,6 +93,7 @@ def _declare_transactional_tasks(process: "Process") -> None:
                 connection.execute(_WRITE_PIECE, (ctx.job_id, name, CHECKPOINTED_PIECES[done]))
                 process.linger()
                 ctx.checkpoint(done + 1)
+                process.linger()
             _fail_if_described(process, name)
         transactional(ctx, name, customer)
 

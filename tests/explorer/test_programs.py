@@ -1,4 +1,4 @@
-"""Programs that once had a finding, and a few random ones, break no guarantee. `make soak` searches for more."""
+"""Saved programs, most of which once had a finding, and a few random ones, break no guarantee."""
 
 from pathlib import Path
 
