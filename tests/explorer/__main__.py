@@ -21,6 +21,8 @@ from tests.explorer.shrink import shrink
 from tests.explorer.themes import FEATURES, THEMES
 from tests.support.postgres_session import Session, session_databases
 
+PROGRESS_INTERVAL = 250
+
 
 def main() -> int:
     """Return 0 only if all findings are accepted ones."""
@@ -85,6 +87,8 @@ def _search(explorer: Explorer, args: argparse.Namespace) -> list[str]:
             found[kind].append(path)
         for kind in report.failures:
             print(f"{path}: {kind}", flush=True)
+        if totals["programs"] % PROGRESS_INTERVAL == 0:
+            print(f"{totals['programs']:,} programs in {time.monotonic() - began:.0f} s", flush=True)
         if time.monotonic() - began > 60 * args.minutes:
             break
     print(f"\nIn {time.monotonic() - began:.0f} s:")

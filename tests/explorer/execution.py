@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 APPLICATION = "application"
 """The name of the step in which the application's own code runs, while its transaction is open."""
 HANG_SECONDS = 120
-POLL_SECONDS = 0.005
+POLL_SECONDS = 0.01
 
 
 class Execution:
@@ -75,20 +75,26 @@ class Execution:
         timeout = 0 if self.blockers else POLL_SECONDS
         while not select.select([self._socket], [], [], timeout)[0]:
             timeout = POLL_SECONDS
-            if not self.is_probing and (blockers := self._lasting_blockers()):
+            if self._can_block() and (blockers := self._lasting_blockers()):
                 if blockers != self.blockers:
                     self._note_wait(blockers)
                 return True
         self.blockers = set()
         return False
 
+    def _can_block(self) -> bool:
+        return not self.is_probing and (self._inner_pause is not None or len(self._scheduler.active) > 1)
+
     def _lasting_blockers(self) -> set[int]:
         """Return the statement's blockers, unless they lead to a deadlock, which the server is about to end."""
         direct = reached = self._server.blockers_of(self._pid)
+        if direct == {self._server.pid}:
+            return direct
+        if not self._scheduler.owners_of(direct):
+            return set()
         for _ in range(WORKERS + CLIENTS):
             reached = {further for pid in reached for further in self._server.blockers_of(pid)}
-        is_known = direct == {self._server.pid} or self._scheduler.owners_of(direct)
-        return direct if is_known and not reached and self._server.blockers_of(self._pid) == direct else set()
+        return direct if not reached and self._server.blockers_of(self._pid) == direct else set()
 
     def _note_wait(self, blockers: set[int]) -> None:
         self.blockers = blockers
