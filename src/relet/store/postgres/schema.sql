@@ -442,6 +442,7 @@ create index idempotency_key_job on relet.idempotency_key (job_id);
 
 -- The values and locks of adapters, such as the results of another library's tasks. Other expiring notes are kept here
 -- too: workers' reports on outboxes and blocked runs, and the links from jobs to the audit entries that corrected them.
+-- So are the ends of jobs that their schedule or batch has yet to count.
 create table relet.adapter_value (
     key text collate "C" not null,
     field text collate "C" not null,
@@ -1659,7 +1660,7 @@ declare
     has_held_keys boolean := false;
     lock_rows tid[];
 begin
-    if sees_commits and cardinality(keys) > 100 then
+    if sees_commits and cardinality(keys) > 10 then
         return query select * from relet.held_unique_keys(tasks, keys, if_free);
         has_held_keys := found;
     else
