@@ -95,6 +95,12 @@ def test_worker_of_another_queue_clears_less(shop: Shop, declared, kept):
     assert stored_arguments(shop) == set(declared)
 
 
+def test_worker_of_another_queue_only_adds_shares(shop: Shop):
+    deploy(shop, shares={"gold": 3})
+    deploy(shop, queues=("sms",), shares={"silver": 2})
+    assert len(shop.app.queues["mail"].shares()) == 2
+
+
 def test_app_that_does_not_name_a_queue_leaves_its_declaration(shop: Shop):
     deploy(shop, **ARGUMENTS)
     shop.app.queue("other")

@@ -186,22 +186,24 @@ class ShareMethods(StoreMethods):
         """
         return self._write_one("weight_delete", queue=queue, tenant=tenant) > 0
 
-    def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
+    def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str, *, clear: bool = True) -> int:
         """Store the weights that code declares for dividing queues among tenants, and return the number changed.
 
-        The other weights that code has declared for these queues are deleted. A weight that an operator has set is kept.
+        With `clear`, the other weights that code has declared for these queues are deleted. A weight that an operator
+        has set is kept.
         """
-        return sum(self._declare_weights(queue, weights[queue], by) for queue in sorted(weights))
+        return sum(self._declare_weights(queue, weights[queue], by, clear=clear) for queue in sorted(weights))
 
     @retry_transient
-    def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str) -> int:
+    def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str, *, clear: bool) -> int:
         """Replace the tenant weights declared in code for a queue, and return how many changed.
 
         The stored weights are usually up to date, so they are read first to avoid a write transaction.
         """
         stored = {tenant: (weight, origin) for tenant, weight, origin in self._read_rows("weight_rows", queue=queue)}
         new = [tenant for tenant in sorted(weights) if _needs_update(stored.get(tenant), weights[tenant])]
-        removed = sorted(tenant for tenant, (_, origin) in stored.items() if origin == CODE and tenant not in weights)
+        declared = {tenant for tenant, (_, origin) in stored.items() if origin == CODE}
+        removed = sorted(declared - weights.keys()) if clear else []
         if not (new or removed):
             return 0
         with self._db.write() as tx:
