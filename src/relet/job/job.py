@@ -292,6 +292,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """For a unique job, when the call that gave it its arguments was written to an outbox."""
     merged_at: int | None = None
     """The time of the last enqueue that has given this job new arguments, unless it came through an outbox."""
+    started_over_after: int | None = None
+    """The claim after which an enqueue with the job's unique key has last erased its checkpoint."""
     sort_id: str | None = None
     """For a flow's child, an ordinary id from the time of its enqueue, in hexadecimal. See `sort_id_of`."""
 

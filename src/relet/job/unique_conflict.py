@@ -106,9 +106,18 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
     if job.on_conflict == "replace" and not _is_overtaken(job, holder):
         return ConflictAction.FOLLOW if awaited else ConflictAction.REPLACE
     if takes_arguments(job) or job.after or holder.may_be_skipped:
-        return ConflictAction.FOLLOW if awaited else ConflictAction.MERGE
+        return ConflictAction.FOLLOW if awaited or _would_start_over_again(job, holder) else ConflictAction.MERGE
     extends = _has_time_limit(job, holder.options) and merge_call(job, holder)[1] != holder.options
     return ConflictAction.MERGE if extends else ConflictAction.KEEP
+
+
+def _would_start_over_again(job: NewJob, holder: KeyHolder) -> bool:
+    """Return whether a merge would discard the holder's progress a second time. A busy key would then never finish."""
+    erased_after = holder.options.started_over_after
+    if erased_after is None or erased_after == holder.epoch or not takes_arguments(job):
+        return False
+    decrypt = job.decrypt or str
+    return decrypt(job.args) == decrypt(holder.args)
 
 
 def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
@@ -197,6 +206,7 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         original_expires_us=new_options.original_expires_us or new_options.expires_us,
         original_deadline_us=new_options.original_deadline_us or new_options.deadline_us,
         false_starts=holder_options.false_starts,
+        started_over_after=holder_options.started_over_after,
         sort_id=holder_options.sort_id,
         merged_reruns=merged_reruns,
         events_since_at=holder_options.events_since_at,

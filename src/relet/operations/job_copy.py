@@ -36,6 +36,7 @@ NOT_COPIED: Mapping[str, Any] = {
     "events_since_at": None,
     "outbox_at": None,
     "merged_at": None,
+    "started_over_after": None,
     "sort_id": None,
     "alone": False,
     "shared_timeout": False,

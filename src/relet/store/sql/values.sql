@@ -26,6 +26,10 @@ order by s.started_at desc, s.key limit :limit;
 -- name: value_erase_all
 delete from relet.step where job_id = :job_id and round = relet.value_round();
 
+-- name: checkpoint_erase
+-- Delete the checkpoint of a job that is not a flow, and return a row if it had one.
+delete from relet.step where job_id = :job_id and round = relet.value_round() returning job_id;
+
 -- name: value_erase_from
 -- Delete what a flow has saved since it reached the record `:seq`, from which it is being retried.
 delete from relet.step where job_id = :job_id and round = relet.value_round() and generation = :round and seq >= :seq;
