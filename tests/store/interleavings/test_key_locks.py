@@ -204,3 +204,23 @@ def test_calls_that_add_parents_do_not_deadlock_over_the_search_for_cycles(
     put_new(first.store, unique="b", rerun=True, after=after)
     first.commit()
     second.finish()
+
+
+CHANGES: dict[str, Callable[[Store, bytes], object]] = {
+    "cancel": lambda store, job_id: store.cancel(job_id, "outdated", "ann", 0),
+    "snooze": lambda store, job_id: store.snooze(job_id, None),
+    "prioritize": lambda store, job_id: store.prioritize(job_id, 2),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_changing_a_job_and_then_enqueueing_its_key_does_not_deadlock(
+    bed: PostgresBed, store: Store, other: Store, change: str
+):
+    job_id, first = put_new(store, unique="k"), other.begin()
+    CHANGES[change](first.store, job_id)
+    second = start(bed, committed(lambda on: put(on, new(unique="k", rerun=True, args="[2]"), new("mail"))))
+    put_new(first.store, unique="k", rerun=True, args="[1]")
+    first.commit()
+    second.finish()
+    assert arguments_in_run_order(store) == ["[2]"]

@@ -4,16 +4,21 @@ The worker runs in the test's thread, so a wait would end in a lock timeout.
 """
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from threading import Semaphore
 from typing import Any
 
+import psycopg
 import pytest
 
+from relet import App
 from relet.app.inbox import InboxJobs
 from relet.job.job import After, NewBatch, Options, ParentEnd
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.maintain.inbox import ProcessInbox
 from relet.rules.schedules.schedule import Mode, ScheduleKind
+from relet.store.connections.lender import MAX_CONNECTIONS
 from relet.store.dependencies import resolve
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import Store, StoreTransaction
@@ -253,3 +258,20 @@ def test_child_runs_although_its_successful_parent_is_deleted_before_the_commit(
     assert store.delete_job(parent) is State.SUCCEEDED
     request.commit()
     assert run_all(store) == [child]
+
+
+@pytest.mark.slow
+def test_flows_that_wait_for_a_key_leave_the_connections_to_other_writes(migrated_pg_url: str):
+    begun = Semaphore(0)
+
+    def enqueue(on: Store) -> bytes:
+        begun.release()
+        return put_new(on, unique="k")
+
+    with App(migrated_pg_url) as app, ThreadPoolExecutor() as pool, psycopg.connect(migrated_pg_url) as request:
+        holder = app.task(name="t", unique="k")(lambda: None).options(tx=request).enqueue()
+        flows = [pool.submit(app._shared_store.write_with_keys, enqueue) for _ in range(MAX_CONNECTIONS["write"])]
+        assert all(begun.acquire(timeout=30) for _ in flows)
+        app.queues["mail"].pause()
+        request.commit()
+        assert {flow.result() for flow in flows} == {holder.id.bytes}

@@ -17,7 +17,7 @@ from relet.job.outcome import Ended
 from relet.store.db.tables import steps
 from relet.store.postgres import migrate as migration
 from relet.store.postgres.open import migrate_postgres, open_postgres
-from tests.store.helpers import Worker, decide, news, put
+from tests.store.helpers import Worker, decide, new, news, put
 from tests.store.postgres.conftest import Raw
 from tests.support.postgres import Databases, find_binaries
 
@@ -53,6 +53,7 @@ ARGUMENTS = {
     "regclass": "'relet.job'",
     "regclass[]": "'{relet.job}'",
     "bigint[]": "'{1}'",
+    "tid[]": "array['(0,1)'::tid]",
     "text[]": "'{default}'",
     "uuid[]": "'{00000000-0000-0000-0000-000000000000}'",
 }
@@ -255,7 +256,9 @@ def test_producer_role_can_enqueue_jobs_but_cannot_delete_job_history(url: str, 
     producer_url = url_for(url, create_role(PRODUCER))
     before = snapshot(raw)
 
-    assert unguarded_functions(raw, producer_url) == ["listen_out"], "this role may change webhooks"
+    assert unguarded_functions(raw, producer_url) == ["delete_key_locks", "listen_out"], (
+        "it may lock keys and change webhooks"
+    )
     after = snapshot(raw)
     assert after.keys() == before.keys()
     assert [after[name] for name in ("job", "finished", "retired")] == [
@@ -378,3 +381,16 @@ def test_worker_sees_the_connections_and_the_old_snapshot_of_another_role(url: s
         assert (pid, role) == (report.info.backend_pid, analyst)
         assert age >= 20
         assert facts["connections"] >= 3
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize("keys", ["a", "ab"])
+def test_producer_enqueues_unique_jobs_without_the_privilege_to_delete(
+    url: str, raw: Raw, create_role: CreateRole, keys: str
+):
+    with closing(open_postgres(url_for(url, create_role(PRODUCER)))) as store:
+        first, again = (put(store, *(new(unique=key) for key in keys)) for _ in range(2))
+
+    assert first == again
+    assert raw.execute("select count(*) from relet.unique_key").fetchone() == (len(keys),)

@@ -80,5 +80,6 @@ def brief_lock_waits() -> CallTimer:
     Use it for background work that an application's open transaction can block, and that is tried again anyway.
     """
     timer = CallTimer(steady())
+    timer.ends_at = current_timer().ends_at
     timer.lock_wait_us = UNIQUE_KEY_WAIT_US
     return timer

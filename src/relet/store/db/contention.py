@@ -89,6 +89,8 @@ class StoreMethods:
 
     _db: DbConnection
     real_clock: Clock
+    _in_bulk_transaction = False
+    """Whether the open long transaction belongs to a bulk action, and not to an application."""
     isolation = Isolation()
     """The error policy for background work such as deleting old jobs.
 

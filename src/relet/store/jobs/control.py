@@ -44,6 +44,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         """Cancel several jobs in one transaction, like `cancel`. Returns the previous state of each job."""
         request = {"reason": storable(reason), "by": storable(by), "grace_us": grace_us}
         with self._db.write() as tx:
+            self._lock_keys_first(tx, job_ids)
             tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in sorted(set(job_ids))])
             return find_and_cancel(tx, job_ids)
 

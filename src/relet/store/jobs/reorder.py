@@ -15,6 +15,8 @@ from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, SqlScript, SqlStep, Tx, now_in, run_script
 from relet.store.db.options import with_time_limits, without_time_limits
 from relet.store.dependencies.consequences import Moved, consequences, release_jobs
+from relet.store.dependencies.key_locks import lock_keys
+from relet.store.dependencies.stored_keys import base_key
 from relet.store.limits.keyed_limits import pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 
@@ -60,6 +62,7 @@ class ReorderMethods(StoreMethods):
     def prioritize_many(self, priorities: Mapping[bytes, int]) -> dict[bytes, State | None]:
         """Change the priorities of many jobs in one transaction. Ready jobs are requeued oldest first."""
         with self._db.write() as tx:
+            self._lock_keys_first(tx, priorities)
             jobs, states = lock_pending_jobs(tx, priorities)
             rows = [{"job_id": job.job_id, "priority": priorities[job.job_id]} for job in jobs]
             changed = {job_id for (job_id,) in tx.each("reorder_job", rows)}
@@ -84,6 +87,7 @@ class ReorderMethods(StoreMethods):
         reverse the postponement, pass the old values as `limits`.
         """
         with self._db.write() as tx:
+            self._lock_keys_first(tx, due)
             jobs, states = lock_pending_jobs(tx, due)
             now = now_in(tx)
             future = {job_id: run_at for job_id, run_at in due.items() if run_at is not None and run_at > now}
@@ -92,6 +96,16 @@ class ReorderMethods(StoreMethods):
             moves += run_script(tx, _make_due_now([job for job in jobs if job.job_id not in future]))
             run_script(tx, consequences(moves))
             return states
+
+    def _lock_keys_first(self, tx: Tx, job_ids: Iterable[bytes]) -> None:
+        """Lock the unique keys of these pending jobs if the transaction is an application's, which may enqueue them next.
+
+        An enqueue locks the key and then the job, so the opposite order could deadlock.
+        """
+        if self._db.in_long_transaction and not self._in_bulk_transaction:
+            keys = {row[0]: (row[1], base_key(row[2])) for row in tx.each("unique_key_of", job_params(job_ids))}
+            states = tx.each("job_state", job_params(keys))
+            run_script(tx, lock_keys({keys[job_id] for state, job_id in states if state in PENDING_STATES}))
 
 
 def job_params(job_ids: Iterable[bytes]) -> list[Params]:

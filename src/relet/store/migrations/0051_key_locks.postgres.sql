@@ -10,6 +10,14 @@ language sql stable as $$
     where e.asked = 1
 $$;
 
+-- Delete the rows that lock unique keys, for a producer that lacks the privilege `delete`. No other row is touched.
+create function relet.delete_key_locks(lock_rows tid[]) returns void language plpgsql
+    security definer set search_path = pg_catalog, pg_temp as $$
+begin
+    perform relet.require_privilege('relet.unique_key', 'insert');
+    delete from relet.unique_key k where k.ctid = any(lock_rows) and right(k.scope, 1) = chr(31);
+end $$;
+
 -- Lock unique keys in the given order, until the transaction ends. If a job holds any key whose `if_free` is 1, lock
 -- nothing and return those keys.
 --
@@ -57,7 +65,11 @@ begin
             select e.task || chr(31), e.key, gen_random_uuid() from unnest(tasks, keys) e(task, key)
             returning ctid)
         select array_agg(l.ctid) into lock_rows from locked l;
-        delete from relet.unique_key k where k.ctid = any(lock_rows);
+        if has_table_privilege('relet.unique_key'::regclass, 'delete') then
+            delete from relet.unique_key k where k.ctid = any(lock_rows);
+        else
+            perform relet.delete_key_locks(lock_rows);
+        end if;
         if sees_commits and 1 = any(if_free) then
             return query select * from relet.held_unique_keys(tasks, keys, if_free);
             if found then
@@ -69,7 +81,7 @@ begin
     end;
 end $$;
 
-grant execute on function relet.held_unique_keys, relet.lock_unique_keys to public;
+grant execute on function relet.held_unique_keys, relet.delete_key_locks, relet.lock_unique_keys to public;
 
 create or replace function relet.enqueue_single(
     new_id uuid, task text, queue text, priority bigint, args text, options text, needs text, trace text, flags bigint,
@@ -97,8 +109,10 @@ begin
         select task || chr(31), unique_key, new_id
         where not exists (select 1 from relet.unique_key n where n.scope = task and n.key >= unique_key and n.key < unique_key || ' ')
         returning ctid into lock_row;
-        if found then
+        if found and has_table_privilege('relet.unique_key'::regclass, 'delete') then
             delete from relet.unique_key k where k.ctid = lock_row;
+        elsif found then
+            perform relet.delete_key_locks(array[lock_row]);
         end if;
         insert into relet.unique_key as k (scope, key, job_id)
         select task, unique_key, new_id

@@ -302,12 +302,15 @@ async def rerun_if_unread(flow: Recorder, events: EventWaits) -> Outcome | None:
 
     def enqueue() -> None:
         with app._shared_store.use() as store:
-            if (job := store.insights.job(run.claim.job_id)) is not None:
-                copy = copy_of(job, app.ids.job())
-                rerun = replace(
-                    copy, rerun=True, options=replace(copy.options, merged_reruns=run.options.merged_reruns - 1)
-                )
-                store.rerun_if_unread(run.session_id, flow.journal.fence(), events.last_keys, rerun)
+            job = store.insights.job(run.claim.job_id)
+        if job is not None:
+            copy = copy_of(job, app.ids.job())
+            rerun = replace(
+                copy, rerun=True, options=replace(copy.options, merged_reruns=run.options.merged_reruns - 1)
+            )
+            app._shared_store.write_with_keys(
+                lambda store: store.rerun_if_unread(run.session_id, flow.journal.fence(), events.last_keys, rerun)
+            )
 
     try:
         await flow.waiter.blocking(enqueue)
