@@ -9,6 +9,10 @@ ACCEPTED = {
     r"deadlock: (bulk )?delete in lock_finished, maintenance in erase_jobs": (
         "An operator deletes a job while it is being pruned. Whichever is rolled back is repeated."
     ),
+    r"deadlock: (enqueue in enqueue_single, [^,]+ in gate_new|[^,]+ in gate_new, enqueue in enqueue_single)": (
+        "A job has two limits, and the first use of a key creates its row out of order. The enqueue gives way after its "
+        "lock timeout of 0.2 s, which is off here, and takes the general route."
+    ),
     r"rows: idempotency_key has rows of jobs that are gone": (
         "A duplicate gives its idempotency key to a job that ends and is deleted before the duplicate's transaction "
         "commits. The key then outlives the job, and goes on answering repeats of that call."
