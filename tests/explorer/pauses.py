@@ -19,7 +19,9 @@ class RandomPauses:
     Each program has a few favourite statements, at which it pauses often. Some programs prefer pauses inside them.
     """
 
-    def __init__(self, seed: str, first_at: int) -> None:
+    def __init__(self, seed: str, first_at: int, *, end_for_waiters: bool) -> None:
+        self.end_for_waiters = end_for_waiters
+        """Whether a pause ends when another operation waits for it. The server then never chooses between waiters."""
         self._seed = seed
         self._first_at = first_at
         rng = Random(seed)

@@ -68,7 +68,7 @@ class Scheduler:
     def _choices(self) -> list[tuple[float, Callable[[], None]]]:
         """Return the ways to proceed, each with the position at which it is due."""
         choices = [
-            (process.execution.due, partial(self._resume, process))
+            (self._due_position(process.execution), partial(self._resume, process))
             for process in self._processes
             if process.execution and not self.owners_of(process.execution.blockers)
         ]
@@ -77,6 +77,11 @@ class Scheduler:
             if free:
                 choices.append((operation.at, partial(self._start, operation, free[0])))
         return choices
+
+    def _due_position(self, execution: Execution) -> float:
+        may_hurry = self._random_pauses is not None and self._random_pauses.end_for_waiters
+        is_awaited = any(other.blockers & execution.pids for other in self.active)
+        return -1 if may_hurry and is_awaited else execution.due
 
     def _needs_operation(self, dues: list[float]) -> bool:
         return not dues or (not self._queued and min(dues) > self.report.program[-1].at + 1)

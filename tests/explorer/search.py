@@ -45,7 +45,8 @@ class Search:
         self._explorer = explorer
         self._situations: dict[Hashable, _Situation] = {}
 
-    def run(self, seed: int) -> Report:
+    def run(self, seed: int, *, is_repeatable: bool = False) -> Report:
+        """Run one program. A repeatable one is the same every time, but lets no queue form at a lock."""
         rng = Random(f"{self.theme} {seed}")
         if len(self._situations) >= MIN_SITUATIONS and rng.random() < RETURN_CHANCE:
             origin = self._rare_situation(rng)
@@ -54,7 +55,9 @@ class Search:
             style = Style(self.theme, rng)
             origin = _Situation([Act(at=at, action=action) for at, action in enumerate(style.first_actions)], style)
             length = LENGTH
-        pauses = RandomPauses(f"pauses {self.theme} {seed}", first_at=max(1, len(origin.prefix)))
+        pauses = RandomPauses(
+            f"pauses {self.theme} {seed}", first_at=max(1, len(origin.prefix)), end_for_waiters=is_repeatable
+        )
         return self._explorer.run(self._operations(origin.prefix, origin.style, length, rng), pauses)
 
     def _rare_situation(self, rng: Random) -> _Situation:

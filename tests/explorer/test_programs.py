@@ -31,7 +31,7 @@ def test_saved_program_breaks_no_guarantee(explorer: Explorer, path: Path):
 @pytest.mark.parametrize("seed", range(2 * SCALE))
 @pytest.mark.parametrize("theme", THEMES)
 def test_random_program_breaks_no_guarantee(explorer: Explorer, theme: str, seed: int):
-    report = Search(explorer, theme).run(seed)
+    report = Search(explorer, theme).run(seed, is_repeatable=True)
 
     assert not report.failures, str(report)
 
