@@ -11,7 +11,7 @@ from relet.maintain.outbox import KEEP_RECEIPTS_US, OutboxRelay
 from relet.runtime.clock import ManualClock
 from tests.explorer.actions import ACTIONS, SCHEDULE
 from tests.explorer.checks.states import check_purge
-from tests.explorer.history import Batch, Message, Write
+from tests.explorer.history import Batch, Message, QueuePause, Write
 from tests.explorer.maintenance import MAINTENANCE
 from tests.explorer.process import Process
 from tests.explorer.program import (
@@ -156,15 +156,17 @@ class Client(Process):
         if action.states and job is None:
             return
         history.attempted.add(operation.action)
-        tick = self.server.ticks
         began = history.moment()
+        if operation.action == "pause":
+            pause = QueuePause(self.server.ticks, began=began)
+            history.queue_pauses.append(pause)
         answer = action.perform(self.app, job.id) if action.states else action.perform(self.app)
         if operation.action == "cancel" and answer:
             job.cancelled = min(job.cancelled, history.moment())
         if operation.action == "purge":
             check_purge(history, began, answer.skipped)
         if operation.action == "pause":
-            history.queue_pauses.setdefault(tick, history.moment())
+            pause.committed = history.moment()
 
     # ── background work ──
     def _maintain(self, operation: Maintain) -> None:

@@ -71,6 +71,12 @@ class Message(Write):
     then: str
 
 
+@dataclass(eq=False)
+class QueuePause(Write):
+    tick: int
+    """The pause ends with this tick of the clock."""
+
+
 class Batch(NamedTuple):
     id: UUID
     members: list[Enqueued]
@@ -91,8 +97,12 @@ class Job:
     options: dict[str, Any] = field(default_factory=dict)
     has_ended: bool = False
     """Whether it has ever ended. It may have been retried since."""
-    has_succeeded: bool = False
+    succeeded: float = NEVER
     cancelled: float = NEVER
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.succeeded < NEVER
 
     @property
     def is_undo(self) -> bool:
@@ -126,8 +136,7 @@ class History:
         self.starts: list[Start] = []
         self.attempted: set[str] = set()
         """The actions and maintenance tasks that have begun, and "reclaim" if a worker was lost."""
-        self.queue_pauses: dict[int, int] = {}
-        """The moment at which the queue was paused, by the clock's tick."""
+        self.queue_pauses: list[QueuePause] = []
         self.rated_starts: dict[tuple[str, str, int], list[Start]] = defaultdict(list)
         """The starts by the kind of rate, its key and the clock's tick."""
         self.failed: set[str] = set()
@@ -184,4 +193,5 @@ class History:
         job.state = state
         job.last_moved = self.moment()
         job.has_ended |= state not in UNFINISHED
-        job.has_succeeded |= state == "succeeded"
+        if state == "succeeded":
+            job.succeeded = job.last_moved

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.explorer.history import NEVER, Enqueued, History, Start
+from tests.explorer.history import Enqueued, History, Start
 from tests.explorer.tasks import LIMITS, RATED, STARTS_PER_TICK
 
 
@@ -16,8 +16,7 @@ class TurnStart(NamedTuple):
 
 def objections_to(history: History, start: Start, turn: TurnStart) -> Iterator[str]:
     """Yield the reasons why the job must not start now."""
-    is_paused = history.queue_pauses.get(start.tick, NEVER) < turn.moment
-    if is_paused and not history.has_attempted("resume", "drain"):
+    if _is_queue_paused(history, start.tick, turn):
         yield "in a paused queue"
     if start.job.has_ended:  # An operator has retried the job, or this worker has lost it.
         return
@@ -56,6 +55,13 @@ def _rates_of(history: History, start: Start) -> Iterator[tuple[str, str]]:
         yield "queue", "default"
     if RATED in LIMITS.get(start.job.task, ()):
         yield "limit", start.enqueued.call.customer
+
+
+def _is_queue_paused(history: History, tick: int, turn: TurnStart) -> bool:
+    # A pause replaces the one before it, even if it was so slow that its own end has passed.
+    last_expired = max((pause.committed for pause in history.queue_pauses if pause.tick < tick), default=-1)
+    is_paused = any(last_expired < pause.began and pause.committed < turn.moment for pause in history.queue_pauses)
+    return is_paused and not history.has_attempted("resume", "drain")
 
 
 def _is_open(history: History, enqueued: Enqueued) -> bool:
