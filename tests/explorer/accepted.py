@@ -12,6 +12,10 @@ ACCEPTED = {
     r"deadlock: (?=.* in gate_new)([^,]+ in (gate_new|gate_lock|enqueue_single)(, |$))+": (
         "A job has two limits, and the first use of a key creates its row out of order. The admission is repeated."
     ),
+    r"deadlock: a turn in batch_count, enqueue in unique_take": (
+        "Outside an application's transaction, one call replaces two members of a batch while the second one ends. "
+        "Whichever is rolled back is repeated."
+    ),
     r"safety: a job was skipped for a deleted parent that had succeeded during its enqueue": (
         "An uncommitted child cannot keep its parent. The parent must both end and be deleted before that commit."
     ),
