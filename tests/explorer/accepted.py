@@ -19,6 +19,9 @@ ACCEPTED = {
     r"safety: a job was skipped for a deleted parent that had succeeded during its enqueue": (
         "An uncommitted child cannot keep its parent. The parent must both end and be deleted before that commit."
     ),
+    r"safety: a job was skipped for a parent that was deleted in the middle of its enqueue call": (
+        "The call does not lock its parents. A deletion a moment earlier would have made it raise NotFound."
+    ),
     r"rows: idempotency_key has rows of jobs that are gone": (
         "A duplicate gives its idempotency key to a job that ends and is deleted before the duplicate's transaction "
         "commits. The key then outlives the job, and goes on answering repeats of that call."

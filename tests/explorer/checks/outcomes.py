@@ -8,7 +8,7 @@ from uuid import UUID
 
 from relet import App
 from tests.explorer.actions import DISCARDING
-from tests.explorer.history import NEVER, UNFINISHED, Enqueued, History, Job
+from tests.explorer.history import UNFINISHED, Enqueued, History, Job
 from tests.explorer.tasks import ATOMIC_TASKS, LAST_PIECE, PIECES
 
 Violations = Iterator[tuple[str, object]]
@@ -84,11 +84,18 @@ def _check_errors(history: History) -> Violations:
         if found := re.match(r"skipped: its dependency (\S+) .*no longer exists", job.error):
             parent = history.jobs.get(UUID(found[1]))
             if parent and parent.has_succeeded:
-                began = min((each.began for each in history.calls.values() if each.job_id == job.id), default=NEVER)
-                when = "during" if began < parent.succeeded else "before"
-                yield f"a job was skipped for a deleted parent that had succeeded {when} its enqueue", job.label
+                yield f"a job was skipped for {_describe_deleted_parent(history, job, parent)}", job.label
         if job.state == "dead" and not (_EXPECTED_DEATH.search(job.error) or _was_rightly_refused(history, job)):
             yield "a job died of an error that its task did not raise", f"{job.label}: {job.error}"
+
+
+def _describe_deleted_parent(history: History, job: Job, parent: Job) -> str:
+    calls = [each for each in history.calls.values() if each.job_id == job.id]
+    if any(call.began < parent.succeeded for call in calls):
+        return "a deleted parent that had succeeded during its enqueue"
+    if any(call.began < parent.last_moved < call.returned for call in calls):
+        return "a parent that was deleted in the middle of its enqueue call"
+    return "a deleted parent that had succeeded before its enqueue"
 
 
 def _was_rightly_refused(history: History, job: Job) -> bool:
