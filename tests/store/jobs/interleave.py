@@ -93,6 +93,7 @@ class Interleaved:
         self._other = other
         self._at = at
         self.url = self._db.url
+        self.in_long_transaction = False
         self.statements: list[str] = []
         """The names of the statements that have run."""
         self.happened = False
