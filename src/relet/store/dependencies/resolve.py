@@ -234,9 +234,14 @@ def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> Non
                 if not cursors:
                     break
                 busy = _notify_chunk(tx, cursors[0], Selection(MAX_CHILDREN_NOTIFIED)).busy
-            if busy:  # Wait while holding no other lock, which a worker might need.
-                with db.write() as tx:
-                    run_script(tx, lock_children([min(busy)]))
+            if busy:
+                _wait_for_child(db, min(busy))
+
+
+def _wait_for_child(db: DbConnection, child: bytes) -> None:
+    """Wait for a child's lock while holding no other, which a worker might need. Only PostgreSQL has such locks."""
+    with db.write() as tx:
+        run_script(tx, lock_children([child]))
 
 
 def _notify_selected_children(parent: bytes, tx: Tx, selection: Selection) -> bool:
