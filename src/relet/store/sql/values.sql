@@ -24,10 +24,7 @@ where s.job_id = :job_id and s.round = relet.value_round()
 order by s.started_at desc, s.key limit :limit;
 
 -- name: value_erase_all
-delete from relet.step where job_id = :job_id and round = relet.value_round();
-
--- name: checkpoint_erase
--- Delete the checkpoint of a job that is not a flow, and return a row if it had one.
+-- Delete a job's checkpoints and published values, and return a row for each.
 delete from relet.step where job_id = :job_id and round = relet.value_round() returning job_id;
 
 -- name: value_erase_from
