@@ -109,7 +109,7 @@ class LegacyApi:
 
     # ── Dead letters ──
     async def dead_letters(self, request: Request) -> Response:
-        """List unresolved dead letters, newest first, with statistics by queue."""
+        """List unresolved dead letters, the latest failure first, with statistics by queue."""
         visitor = await self._authorize(request, "dead.list")
         query = request.query_params
         limit = query.get("limit", "50")
