@@ -109,15 +109,19 @@ class Scenario:
 
     def _more_maintenance(self, node: Node) -> list[MaintenanceTask]:
         """Return the additional maintenance tasks that this seed's scenario needs."""
-        tasks: list[MaintenanceTask] = [FireSchedules(node.ids, node.work, silent)] if self._seed % 3 == 2 else []
+        tasks: list[MaintenanceTask] = (
+            [FireSchedules(node.ids, node.dispatcher.notify_work, silent)] if self._seed % 3 == 2 else []
+        )
         if self._seed % 3 == 1 or self._keyed:
-            tasks += [ResolveDependencies(), RepairWaiting(node.work, self._alarm)]
+            tasks += [ResolveDependencies(), RepairWaiting(node.dispatcher.notify_work, self._alarm)]
         if self._config.seat:
             rank = int(node.process.name[-1])
             leaving = lambda: node.consumer.stopping  # noqa: E731  named for readability
             returns = self._seed % 2 == 0
             tasks.append(
-                SlowAcquireSeat("s", rank, lambda: node.session_id, leaving, node.seated, silent, failback=returns)
+                SlowAcquireSeat(
+                    "s", rank, lambda: node.session_id, leaving, node.dispatcher.seat_changed, silent, failback=returns
+                )
             )
         return tasks
 

@@ -212,7 +212,7 @@ def test_burst_worker_does_not_mistake_a_long_job_for_an_unresponsive_database(a
     block.enqueue()
     burst = Burst(45 * SECOND)
     with app.worker() as worker:
-        until(lambda: any(parts.consumer_thread.has_runs for parts in worker.burst_parts()))
+        until(lambda: any(parts.dispatcher.runner.runs for parts in worker.burst_parts()))
         BurstMonitor(burst, worker, (), app.open_store, JobClock()).run()
         release.set()
     assert (burst.store_failed, burst.is_complete) == (False, True)

@@ -57,7 +57,7 @@ def test_worker_ends_a_late_backlog_in_batches_and_reports_each_job_once(app, ki
     with app.worker(emit=lambda event, **fields: event == "job.cancelled" and reported.append(fields["job"])) as worker:
         fresh.result(WAIT_SECONDS)
         until(lambda: len(reported) >= len(late))
-        claimed_singly = worker._consumer_thread.consumer.claimed
+        claimed_singly = worker._dispatcher.consumer.claimed
 
     assert sorted(reported) == sorted(str(job.id) for job in late)
     assert claimed_singly < len(late) / 2

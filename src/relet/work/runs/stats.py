@@ -50,7 +50,7 @@ For a larger batch, it is faster to go through the histogram's buckets and count
 class WorkerRunStats:
     """Counts a worker's finished jobs by queue and task, and tracks which counts still have to be saved.
 
-    Only `ConsumerThread` adds to the counts, by calling `settled()` after it has saved the jobs' results. It passes
+    Only the `Dispatcher` adds to the counts, by calling `settled()` after it has saved the jobs' results. It passes
     `written=True` if that transaction has also updated the store's counts, so that those jobs are not counted twice.
     """
 
