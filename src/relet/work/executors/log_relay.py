@@ -58,16 +58,16 @@ def _to_message(record: logging.LogRecord) -> LogMessage:
     extra = {name: str(value) for name, value in vars(record).items() if name not in _STANDARD_ATTRIBUTES}
     stack = record.exc_text or (logging.Formatter().formatException(record.exc_info) if record.exc_info else None)
     return LogMessage(
-        record.name,
-        record.levelno,
-        record.getMessage(),
-        record.created,
-        record.pathname,
-        record.lineno,
-        record.funcName,
-        stack,
-        extra,
-        _first_unhandled(record.name).name,
+        logger=record.name,
+        level=record.levelno,
+        text=record.getMessage(),
+        at=record.created,
+        path=record.pathname,
+        line=record.lineno,
+        function=record.funcName,
+        stack=stack,
+        facts=extra,
+        first_unhandled=_first_unhandled(record.name).name,
     )
 
 
