@@ -124,6 +124,9 @@ class SimulatedExecutor:
         if self._node.runner.runs.get(run.key) is run:
             self._raise(run, KeyboardInterrupt())
 
+    def frames_of(self, run: Run) -> list:
+        return []
+
     def give_up(self, run: Run) -> bool:
         if self._solo:
             self._node.world.after(MS, lambda: self._interrupted(run), self._node.process)
