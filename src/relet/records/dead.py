@@ -25,7 +25,7 @@ class DeadJob(Record, frozen=True):
     """Why the job failed permanently.
 
     The reasons are "attempts" (none were left), "permanent" (the error is not retried), "rejected", "poison" (the job
-    kept crashing workers) and "deadline".
+    kept crashing workers), "deadline" and "interrupted" (it was cut short, and has `at_most_once`).
     """
     error: RedactedText
     stack: RedactedText
