@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
+from relet.job.outcome import TIMEOUT_ADVICE
 from relet.job.state import State
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
@@ -46,7 +47,7 @@ def long_runs(snapshot: Snapshot) -> Problems:
         what = f"task {task} has {plural(len(times), 'job')} running for more than {format_us(LONG_RUN_US)}"
         advice = (
             f"see: relet jobs ls --stuck {format_us(LONG_RUN_US)}; requeue those that hang with relet jobs release, "
-            "and then give the task a timeout"
+            f"and then give the task {TIMEOUT_ADVICE}"
         )
         yield Problem(Kind.LONG_RUN, task, "warning", what, advice, min(times), "/workers")
 
@@ -86,7 +87,7 @@ def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[Running
     what = f"jobs cannot start behind {plural(len(holders), 'running job')} of {tasks_of(holders)}, without progress for {silent}"
     advice = (
         f"if the oldest hangs, requeue it: relet jobs release {id_text(first.id)}; "
-        "then give the task a timeout, or let it report progress"
+        f"then let the task report progress, or give it {TIMEOUT_ADVICE}"
     )
     causes = (Kind.WORKER_HUNG.key(first.worker),)
     is_critical = any(run.progress_at > run.claimed_at or is_overdue(snapshot, run) for run in holders)
