@@ -81,7 +81,11 @@ _OPTION_ADVICE = (
     ("cron every schedule", "searchable", "@app.routine(cron=…) or @app.routine(every=…)"),
     ("concurrency", "limits", "limits=[Limit('name', concurrency=1, per='{customer_id}')]"),
     ("rate_limit rate", "limits", "limits=[Limit('name', rate='10/min')]"),
-    ("acks_late reject_on_worker_lost", "retry", "nothing: the job of a dead worker always runs again"),
+    (
+        "acks_late reject_on_worker_lost",
+        "retry",
+        "nothing: the job of a dead worker runs again, unless its task has at_most_once=True",
+    ),
     ("ignore_result store_results result_ttl", "retry", "nothing: results are kept for the setting keep_finished"),
 )
 
