@@ -10,9 +10,9 @@ from unittest.mock import create_autospec
 import pytest
 
 from relet import App, chain, group
-from relet.cli.setup.celery_import import cron_of
 from relet.formats.cron import parse
 from relet.formats.moment import from_at, to_at
+from relet.rules.schedules.celery_beat import cron_of
 
 PROJECT = """
 from datetime import date, timedelta

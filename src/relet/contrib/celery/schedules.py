@@ -14,7 +14,6 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from relet.cli.setup.celery_import import convert_schedule
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import plain_message
@@ -25,6 +24,7 @@ from relet.formats.names import task_name
 from relet.introspection.celery import backend_class, backends, beat, prepare_for_takeover, schedules, signals
 from relet.job.job import Fired
 from relet.job.steps import FOREVER_US
+from relet.rules.schedules.celery_beat import convert_schedule
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import SECOND
