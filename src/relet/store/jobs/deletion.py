@@ -1,7 +1,7 @@
 """Delete jobs that have ended, unless another job still needs them.
 
-What "needs" means is defined once, by the SQL fragment `needed_by` in `sql/deletion.sql`. The automatic cleanup of old
-jobs and batches uses that fragment directly. All other deletions must call `refuse_if_needed` or `unneeded`.
+What "needs" means is defined once, by the SQL macro `needed_by` in `sql/deletion.sql`. The automatic cleanup of old
+jobs and batches uses that macro directly. All other deletions must call `refuse_if_needed` or `unneeded`.
 
 When a user deletes a job for good, `erase_traces` also erases what other tables hold about it. That is its result in
 Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions leave both, because a

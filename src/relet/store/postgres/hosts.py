@@ -204,7 +204,7 @@ def failure_reason(error: Exception) -> str:
 def failover_statement(name: str, schema: str = "relet") -> bytes:
     """Return a statement from `failover.sql`, for use on a plain psycopg connection."""
     return for_postgres(
-        parse(folder("sql").joinpath("postgres", "failover.sql").read_text(encoding="utf-8"))[name], schema
+        parse(folder("sql").joinpath("postgres", "failover.sql").read_text(encoding="utf-8"))[name].sql, schema
     ).encode()
 
 

@@ -12,5 +12,6 @@ from (select o.id, nextval('relet.event_seq') as position
 where e.id = p.id;
 
 -- name: events_since_at
+-- tags: macro
 -- A cast to JSON would fail on unreadable options.
 cast(substring(j.options from '"events_since_at":([0-9]+)') as bigint);

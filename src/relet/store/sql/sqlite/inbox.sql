@@ -1,7 +1,8 @@
 -- The inbox on SQLite. Text from other programs is read as a blob, because SQLite does not check that it is UTF-8.
 
 -- name: inbox_has_rows
--- A shared block: whether `inbox_rows` would return a row.
+-- tags: macro
+-- Test whether `inbox_rows` would return a row.
 exists (select 1 from relet.inbox_open_values() o cross join json_each(:tasks) t
         where exists (select 1 from relet.inbox i where i.closed_queue = o.name and i.task = t.value));
 
