@@ -286,7 +286,8 @@ class Lanes:
                 break
         ordered_queues.close()
         if pairs:
-            self._round_robin.serve(pairs[0][0], self._weight(pairs[0][0]))
+            first_queue, _ = pairs[0]
+            self._round_robin.serve(first_queue, self._weight(first_queue))
         for queue in () if self.is_announced else reversed(self._recently_emptied):
             if len(pairs) + len(RANKS) > MAX_LANES:
                 break
