@@ -1,12 +1,12 @@
-"""Find the one job result (`Settle`) that makes the store reject a transaction, so that the others can be saved.
+"""Find the one settle (a run's outcome) that makes the store reject a turn, so that the others can be saved.
 
-The results of a rejected transaction are split in halves and retried, until the bad one is alone. What happens next
-depends on why the store rejects it:
+The settles of a rejected turn are split in halves and retried, until the bad one is alone. What happens next depends on
+why the store rejects it:
 
 - If the store rejects its data twice, a simplified copy is tried, without the return value and with ASCII-only error
   text. If the store accepts the copy, the data was at fault, and the job counts as failed.
-- If the store rejects the copy too, the store is at fault. The original result is kept and retried later.
-- If the reason is not the data at all, the result is also kept and retried later.
+- If the store rejects the copy too, the store is at fault. The original settle is kept and retried later.
+- If the reason is not the data at all, the settle is also kept and retried later.
 
 This module does no I/O.
 """
@@ -29,30 +29,24 @@ RETRY_DELAY_US = 30 * SECOND
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A group of job results that the worker tries to save again.
-
-    When the store rejects a transaction, the worker retries the results in smaller groups to find the bad result.
-    """
+    """Some settles of a rejected turn, which are retried together."""
 
     session_id: bytes
     settles: tuple[Settle, ...]
     original: Settle | None = None
-    """The job's original result, if the store refused to save it and the worker is retrying with a simpler version.
-
-    The simpler version has no return value, and only ASCII in its error text. None if no result was simplified.
-    """
+    """The original settle, if this part holds its simplified copy."""
     tries: int = 0
 
 
 class Bisection:
-    """Finds the job result that made a batched write fail, by saving the results in ever smaller groups."""
+    """Finds the settle that made a turn fail, by retrying ever smaller parts."""
 
     def __init__(self) -> None:
         self._parts: deque[Part] = deque()
         self._postponed: list[tuple[int, Part]] = []
 
     def next(self, now: int) -> Part | None:
-        """Return the next group of job results that the worker should try to save again, or None if none is due."""
+        """Return the next part to retry, or None if none is due."""
         if self._parts:
             return self._parts.popleft()
         if self._postponed and self._postponed[0][0] <= now:
@@ -60,30 +54,28 @@ class Bisection:
         return None
 
     def wake_at(self) -> int | None:
-        """Return the time of the next attempt to save a rejected job result, or None if no attempt is scheduled."""
+        """Return when the next postponed part is due, or None if there is none."""
         return self._postponed[0][0] if self._postponed else None
 
     def begin(self, session_id: bytes, settles: Sequence[Settle]) -> None:
-        """Begin the search for the bad job result, after the store has rejected a transaction that saved `settles`.
+        """Begin the search among the settles of a rejected turn.
 
-        The first step is to save all these results again in a transaction of their own. They are split into halves only
-        if that fails too.
+        They are first retried together in a turn of their own, and are split only if that fails too.
         """
         if settles:
             self._parts.append(Part(session_id, tuple(settles)))
 
     def put_back(self, part: Part) -> None:
-        """Put a group of job results back at the front of the retry queue, after a write of them got no reply."""
+        """Make a part the next one to retry, because its turn got no reply."""
         self._parts.appendleft(part)
 
     def refused(self, part: Part, now: int, *, is_data_error: bool) -> Settle | None:
-        """Plan the next attempt to save a group of job results (`part`), after the store has rejected it again.
+        """Plan the next attempt for a part that the store has rejected.
 
-        A group of several results is split into halves, to find the bad result. A single result is tried again, now or
-        after a delay.
+        A part with several settles is split into halves. A single settle is tried again, now or after a delay.
 
-        If the store keeps rejecting the data of a single result, that result is replaced by a simpler copy without the
-        job's return value. This method then returns the original result. In all other cases it returns None.
+        If the store keeps rejecting the data of a single settle, a simplified copy replaces it, and this method returns
+        the original. In all other cases it returns None.
         """
         culprit, *others = part.settles
         if others:
@@ -102,7 +94,7 @@ class Bisection:
 
 
 def _simplified(culprit: Settle) -> Settle:
-    """Simplify a job outcome that the store has rejected, so that the worker can try to save it again.
+    """Simplify a rejected settle, so that the store may accept it.
 
     The returned copy has no result, no traceback, and a short ASCII error. A successful job becomes a dead letter,
     because its result cannot be saved.

@@ -1,4 +1,4 @@
-"""Choose which queues and priorities a worker claims jobs from, in which order, and where each scan starts.
+"""Choose the lanes that a worker claims from, their order, and where each scan starts.
 
 One priority of one queue is called a "lane". A queue with a higher weight gets more of the worker's claims. Within a
 queue, the highest priority goes first. Every sixteenth claim takes the lowest priority first, so that no priority
@@ -38,24 +38,17 @@ have them.
 """
 
 MAX_LANES = 64
-"""The number of (queue, priority) pairs that one query for jobs normally scans at most.
-
-If the worker serves more pairs than this, the query scans only the ones that are known to have jobs.
-"""
+"""The most lanes that one claim normally scans. With more, it scans only the lanes that are known to have jobs."""
 MAX_SPARSE_LANES = 512
-"""The maximum number of (queue, priority) pairs that a worker searches for jobs in one query.
-
-The normal maximum is `MAX_LANES`. This higher one applies when there are many queues with only a few jobs each.
-"""
+"""The most lanes that one claim scans when many queues have only a few jobs each."""
 
 LOWEST_FIRST_EVERY = 16
 EXPENSIVE_US = 2 * MS
 TIME_BUDGET_RATIO = 20
 """Before a worker repeats a slow query, it waits this many times as long as the query took.
 
-For example, it waits at least 200 ms after a 10 ms query, so the query uses at most 5% of its time. Two queries are
-throttled in this way, each on its own: searching queues from the beginning, and listing the queues that have ready
-jobs.
+For example, it waits at least 200 ms after a 10 ms query, so the query uses at most 5% of its time. Full scans and
+fetches of the lanes are throttled separately.
 """
 
 FORGET_US = 300 * SECOND
@@ -66,42 +59,34 @@ having jobs again.
 """
 
 REFRESH_INTERVAL_US = 100 * MS
-"""How often a worker with very many queues or priorities refreshes its list of those that have ready jobs.
+"""How often a worker with more than `MAX_LANES` lanes fetches the lanes that have ready jobs.
 
-Such a worker cannot poll them all in one query, so it relies on this list. It may therefore take this long to notice a
-job in a queue or priority that was empty, unless a notification announces the job.
+It may take this long to notice a job in a lane that was empty, unless a notification announces the job.
 """
 
 _FAIR = int(Flag.FAIR)
 _STANDARD_RANKS = frozenset(RANKS)
 
 Pair = tuple[str, int]
+"""A lane without a position, as (queue, rank). The rank is the negated priority."""
 
 
 class LanePlan(NamedTuple):
-    """The plan for one attempt to claim jobs.
-
-    It lists the queues and priorities to search, in order, and the position at which to start in each.
-    """
+    """The lanes that one claim scans, in order, each with its starting position."""
 
     lanes: tuple[Lane, ...]
     full: bool
-    """True if the query for jobs reads every queue from its start. False if it continues where the previous query
-    stopped.
-    """
+    """True if the claim scans every lane from its start, and False if it continues where the last one stopped."""
     to_measure: tuple[Lane, ...]
-    """The queues whose last ready job the worker must look up before it searches them for jobs.
+    """The lanes whose last ready job the worker must look up before it claims, each with its current position.
 
-    This is an optimization for queues that are full of jobs that this worker cannot run. Once it has searched such a
-    queue in vain, the worker can start later searches after that last job. The tuple is empty unless recent searches
-    were slow and the last one found too few jobs.
-
-    Each entry holds a queue, a priority, and the position at which the previous search stopped.
+    If a lane is full of jobs that this worker cannot run, later scans can start after that last job. The tuple is empty
+    unless recent scans were slow and the last one found too few jobs.
     """
 
 
 class Lanes:
-    """Tracks which queues and priorities a worker should scan for jobs, and how far it has scanned each."""
+    """Tracks which lanes a worker should scan, and how far it has scanned each."""
 
     def __init__(self, queues: Mapping[str, int], known: Iterable[str] = ()) -> None:
         self._named = {name: weight for name, weight in queues.items() if name != "*"}
@@ -119,12 +104,12 @@ class Lanes:
         priorities.
         """
         self._found: Collection[str] = ()
-        """The queues that had ready jobs when the worker last asked the store."""
+        """The queues that had ready jobs at the last fetch."""
         self._round_robin = WeightedRoundRobin()
         self._recently_emptied: dict[str, None] = {}
         """The queues that this worker has recently emptied, the most recent one last."""
         self._all_fit = True
-        """True if the worker serves so few queues and priorities that one query for jobs can scan them all."""
+        """True if one claim can scan all the worker's lanes."""
         self._width = MAX_LANES
         self._count = 0
         self._fetched_at = FAR_PAST
@@ -144,14 +129,14 @@ class Lanes:
     # ── Discovering the lanes that have jobs ──
     @property
     def wanted_queues(self) -> tuple[str, ...]:
-        """The queues that the worker asks about when it checks the store for ready jobs. Empty means all queues."""
+        """The queues whose lanes the worker fetches. Empty means all queues."""
         return () if self._default_weight else tuple(self._named)
 
     def fetch_at(self) -> int:
-        """Return when the worker should refresh its list of the queues and priorities that have ready jobs.
+        """Return when to fetch the lanes again.
 
-        A new worker loads the list before it claims any job. A busy worker refreshes the list between claims. An idle
-        worker tries to claim before it refreshes, so that the refresh does not delay a new job.
+        A new worker fetches them before its first claim, and a busy one between claims. An idle worker claims first, so
+        that the fetch does not delay a new job.
         """
         usual_us = SECOND if self._all_fit or self.is_announced else REFRESH_INTERVAL_US
         min_interval_us = 0 if self._needs_fetch else usual_us
@@ -159,39 +144,28 @@ class Lanes:
 
     @property
     def never_fetched(self) -> bool:
-        """True if the worker has not yet asked the store which queues and priorities have ready jobs.
-
-        Until it asks, the worker may overlook high-priority jobs, because it does not know where to look for them.
-        """
+        """True until the lanes are first fetched. Until then, a claim may overlook jobs with a high priority."""
         return self._fetched_at < 0
 
     @property
     def is_up_to_date(self) -> bool:
         """True if the worker has no reason to think that it is overlooking ready jobs.
 
-        It is False if the worker still has to fetch the list of non-empty queues, or to search its queues again from
-        the start.
+        It is False while a fetch of the lanes or a full scan is pending.
         """
         return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
 
     def start_over(self) -> None:
-        """Make the next search for jobs start afresh: list the non-empty queues again, and scan each from its front."""
+        """Fetch the lanes again before the next claim, and scan each from its start."""
         self._fetched_at = FAR_PAST
         self.reset_positions()
 
     def idle_fetch_at(self) -> int:
-        """Return when an idle worker should next ask the store which queues and priorities have ready jobs.
-
-        That time is soon if the worker's last query skipped some queues and so may have missed jobs. Otherwise it is
-        `FAR_FUTURE`, meaning never.
-        """
+        """Return when an idle worker should fetch the lanes: `FAR_FUTURE`, unless it may have missed a lane."""
         return self.fetch_at() if self._needs_fetch else FAR_FUTURE
 
     def update(self, pairs: Iterable[Pair], now: int, took_us: int) -> bool:
-        """Record which queues have ready jobs, and at which priorities. Each pair is (queue, negated priority).
-
-        Return True if this gives the worker a new queue or priority to claim jobs from.
-        """
+        """Record the fetched lanes that have ready jobs. Return True if any of them is new to the worker."""
         self._fetched_at = now
         self._fetch_took_us = took_us
         self._needs_fetch = False
@@ -230,14 +204,11 @@ class Lanes:
         self._round_robin.join(queue, self._weight(queue))
 
     def fetch_failed(self, now: int) -> None:
-        """Record a failed query for the list of non-empty queues, so that it is not repeated at once.
-
-        Meanwhile, the worker keeps claiming jobs from the queues that it already knows.
-        """
+        """Record a failed fetch, so that it is not repeated at once. Claims go on with the known lanes."""
         self._fetched_at = now
 
     def _update_round_robin(self, found: Collection[str] | None = None) -> None:
-        """Update the list of queues that the worker polls in turn.
+        """Update the queues in the round robin.
 
         The worker normally polls all queues that it knows. If those are too many for one query, it polls only `found`,
         the queues that the store has listed as having ready jobs. `found` is None at startup, before there is such a
@@ -256,10 +227,7 @@ class Lanes:
 
     # ── Planning the next claim ──
     def next(self, now: int, blocked: Container[str] = ()) -> LanePlan:
-        """Return the queues and priorities that the next query for jobs should scan, in order of preference.
-
-        The queues in `blocked` are left out.
-        """
+        """Return the lanes for the next claim, in order of preference, without the queues in `blocked`."""
         self._count += 1
         pairs = self._pairs(blocked, lowest_first=self._count % LOWEST_FIRST_EVERY == 0)
         full = not self._expensive or now >= self.full_scan_at()
@@ -269,10 +237,10 @@ class Lanes:
         return LanePlan(lanes, full, resumed if self._expensive and self._short else ())
 
     def _pairs(self, blocked: Container[str], *, lowest_first: bool) -> list[Pair]:
-        """Choose the queues and priorities in which the worker looks for jobs next, as (queue, -priority) pairs.
+        """Choose the lanes for the next claim.
 
-        One query can search only a limited number of pairs, so the queues take turns. Any spare room in the query goes
-        to queues that recently became empty, so that the worker notices their new jobs sooner.
+        One claim scans a limited number of lanes, so the queues alternate. Any spare room goes to queues that recently
+        became empty, so that the worker notices their new jobs sooner.
         """
         pairs: list[Pair] = []
         self._covered_all = True
@@ -299,11 +267,10 @@ class Lanes:
         return pairs
 
     def from_start(self, queue: str | None, blocked: Container[str]) -> tuple[Lane, ...]:
-        """Return the queues and priorities to search for a job, each positioned at the front of its queue.
+        """Return the lanes of `queue`, each positioned at its start, without the queues in `blocked`.
 
-        This is for claims outside regular polling, such as finding a circuit breaker's trial job. The result covers all
-        priorities of `queue`, or of every queue that may have jobs if `queue` is None. Queues in `blocked` are left
-        out.
+        This is for claims outside regular polling, such as finding a circuit breaker's trial job. If `queue` is None,
+        the result covers every queue that may have jobs.
         """
         queues = [queue] if queue is not None else {**dict.fromkeys(self._round_robin), **dict.fromkeys(self._found)}
         return tuple(
@@ -311,7 +278,7 @@ class Lanes:
         )
 
     def full_scan_at(self) -> int:
-        """Return the earliest time at which the worker may read its queues from the beginning again.
+        """Return when the lanes may next be scanned from their start.
 
         While such full scans are slow, the worker normally does at most one a second. In between, each poll continues
         where the previous one stopped. The next full scan may come sooner if such a poll has found too few jobs, or if
@@ -322,16 +289,15 @@ class Lanes:
 
     @property
     def needs_full_scan(self) -> bool:
-        """True if the worker may have missed jobs, and should search its queues again from the beginning.
+        """True if the last claim started in the middle of its lanes, and found fewer jobs than it asked for.
 
-        This is the case if the last query started in the middle of the queues, to save time, and found fewer jobs than
-        it asked for. New jobs may have been inserted into the part that it skipped.
+        New jobs may have been inserted into the part that it skipped.
         """
         return self._needs_full_scan
 
     @property
     def covered_all(self) -> bool:
-        """True if the worker's recent queries have searched every queue and priority that may have ready jobs.
+        """True if the recent claims have scanned every lane that may have ready jobs.
 
         If so, getting fewer jobs than requested means that no ready jobs are left.
         """
@@ -343,19 +309,19 @@ class Lanes:
         self._request_fetch()
 
     def _request_fetch(self) -> None:
-        """Plan to ask the store again which queues have jobs, because those that it listed last time are now empty.
+        """Plan to fetch the lanes again, because the known ones are now empty.
 
-        There is no need to ask in three cases:
+        There is no need for that in three cases:
 
-        - The worker has so few queues that it polls all of them anyway.
-        - The worker has only just asked, and the answer included new queues.
+        - The worker has so few lanes that it scans all of them anyway.
+        - The worker has only just fetched them, and found new lanes.
         - The store announces the lanes of new jobs.
         """
         self._needs_fetch |= not (self._all_fit or self._just_found_lanes or self.is_announced)
         self._just_found_lanes = False
 
     def reset_positions(self) -> None:
-        """Make the next search for jobs start at the front of each queue, so that it also finds requeued jobs."""
+        """Make the next claim scan each lane from its start, so that it also finds requeued jobs."""
         self._after.clear()
         self._expensive = False
 
@@ -369,7 +335,7 @@ class Lanes:
         took_us: int,
         limited_queues: Collection[str] = (),
     ) -> None:
-        """Remember how far the worker has read each queue and which queues were empty, to plan its next query for jobs.
+        """Remember how far a claim has scanned each lane, and which lanes were empty.
 
         A queue in `limited_queues` has reached a concurrency or rate limit. It may have more jobs, so it does not count
         as empty.
@@ -397,10 +363,7 @@ class Lanes:
     def _drop_empty_lanes(
         self, lanes: Sequence[Lane], reached: Pair | None, served: Collection[str], limited_queues: Collection[str]
     ) -> None:
-        """Stop polling each (queue, priority) pair in which the last query left no ready jobs.
-
-        Polling resumes when the store reports that the pair has jobs again.
-        """
+        """Stop polling the lanes that the last claim left empty, until the store reports jobs in them again."""
         scanned: dict[str, list[int]] = {}
         for queue, rank, _ in lanes:
             if (queue, rank) == reached:
@@ -433,14 +396,13 @@ class Lanes:
         ends: Sequence[int] | None,
         limited_queues: Collection[str],
     ) -> None:
-        """Remember where the last poll stopped reading each queue, so that the next poll can continue from there.
+        """Remember where the last claim stopped in each lane, so that the next one can continue from there.
 
-        A poll reads `lanes` in order until it has enough jobs. Each lane is one priority of one queue, and has its own
-        position. `reached` is the lane in which the poll stopped, as (queue, negated priority). The lanes before it
-        were read completely.
+        A claim scans `lanes` in order until it has enough jobs. `reached` is the lane in which it stopped. The lanes
+        before that one were scanned completely.
         """
-        # The next poll of each queue and priority starts after the last job claimed from it (`claims` is sorted).
-        # In a queue where tenants take turns, two jobs can share a position, so the poll starts one position earlier.
+        # The next scan of each lane starts after the last job claimed from it (`claims` is sorted).
+        # In a queue where tenants take turns, two jobs can share a position, so the scan starts one position earlier.
         one_lane = claims and (claims[0].queue, claims[0].rank) == (claims[-1].queue, claims[-1].rank)
         last = {
             (claim.queue, claim.rank): claim.seq - bool(claim.flags & _FAIR)
@@ -512,7 +474,7 @@ class WeightedRoundRobin:
             self._put(queue, self._now + ROUND // weight)
 
     def leave(self, queue: str) -> None:
-        """Remove a queue from the set of queues that the worker serves in turn."""
+        """Remove a queue from the round robin, if it is there."""
         self._positions.pop(queue, None)
 
     def keep(self, queues: Collection[str]) -> None:
@@ -522,10 +484,7 @@ class WeightedRoundRobin:
         heapify(self._heap)
 
     def serve(self, queue: str, weight: int) -> None:
-        """Move a queue back in the round-robin order, because the worker has just given it a turn.
-
-        The higher the queue's weight, the sooner it gets its next turn.
-        """
+        """Move a queue back in the order, because it was just served. A higher weight moves it less far."""
         if (position := self._positions.get(queue)) is not None:
             self._now = max(self._now, position[0])
             self._put(queue, position[0] + ROUND // weight)

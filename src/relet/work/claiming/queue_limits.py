@@ -1,4 +1,4 @@
-"""Track which queues have limits, and when to retry a queue whose limit currently blocks new jobs.
+"""Track which queues are limited, by concurrency or by rate, and when to retry one that is full (at its limit).
 
 The store enforces the limits, and this module only avoids useless claims. A worker learns that a queue is limited from
 the reply to a claim. It skips a full queue until one of its own runs from that queue finishes, a notification arrives,
@@ -15,36 +15,33 @@ from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MS, Rng
 from relet.store.port.values import Lane, LimitedQueue
 
 FIRST_RETRY_US = 5 * MS
-"""The first delay before claiming again from a queue that is at its limit.
-
-It doubles each time, up to the `poll` setting.
-"""
+"""The first delay before claiming again from a full queue. It doubles each time, up to the `poll` setting."""
 
 MAX_NOTIFY_DELAY_US = 64 * MS
 """The longest time that the worker waits after a new-job notification before it tries a full queue again.
 
-A queue is full when it is at its concurrency or rate limit. The delay grows while the queue stays full.
+The delay grows while the queue stays full.
 """
 
 CONTENDED_RETRY_US = 4 * MS
 """The longest delay before the worker tries a queue again after losing a lock race with another worker.
 
-To claim from a queue with a concurrency or rate limit, a worker must lock that limit in the store.
+To claim from a limited queue, a turn must lock its limit in the store.
 """
 
 
 class QueueBlock(NamedTuple):
-    """The backoff timers with which a worker polls a queue that has reached its concurrency or rate limit."""
+    """The backoff timers with which a worker polls a full queue."""
 
     since: int
     until: int
-    """When to next try claiming from a queue that is at its limit, unless capacity is freed earlier."""
+    """When to claim from the queue again, unless capacity is freed earlier."""
     poll_us: int
     notify_delay_us: int
 
 
 class WorkerLimits:
-    """One worker's knowledge of the queues that have concurrency or rate limits."""
+    """One worker's knowledge of the limited queues."""
 
     def __init__(self, poll_us: int, rng: Rng) -> None:
         self._poll_us = poll_us
@@ -53,25 +50,22 @@ class WorkerLimits:
         self._blocked: dict[str, QueueBlock] = {}
         self._last_claim_at = FAR_PAST
         self._queue_by_claim: dict[ClaimKey, str] = {}
-        """For each claimed job from a queue with a concurrency or rate limit, the name of that queue."""
+        """The queue of each claim that came from a limited queue."""
         self.rate_ends: dict[str, int] = {}
         """When the next job may start (by the store's clock), for each queue that has hit its rate limit."""
 
     @property
     def has_limited_queues(self) -> bool:
-        """Whether any of the worker's queues is known to have a concurrency or rate limit."""
+        """Whether any of the worker's queues is known to be limited."""
         return bool(self._known)
 
     def blocked_queues(self, now: int) -> Collection[str]:
-        """Return the queues to skip when claiming jobs now, because of their concurrency or rate limit."""
+        """Return the limited queues that a claim should skip now."""
         self._last_claim_at = now
         return {queue for queue, block in self._blocked.items() if block.until > now} if self._blocked else ()
 
     def limited(self, queues: Iterable[str]) -> tuple[str, ...]:
-        """Return the subset of `queues` that is known to have a concurrency or rate limit.
-
-        The claim transaction has to lock the limits of these queues in the store.
-        """
+        """Return the subset of `queues` that is known to be limited. The turn has to lock their limits."""
         return tuple(sorted(self._known.intersection(queues))) if self._known else ()
 
     def next_retry_at(self) -> int:
@@ -80,30 +74,23 @@ class WorkerLimits:
         return min(waiting, default=FAR_FUTURE)
 
     def notify(self) -> None:
-        """Shorten the wait before the worker next polls the queues that were at their concurrency or rate limit.
-
-        This is called when the worker is notified of new jobs, because those queues may then have room again.
-        """
+        """Retry the full queues sooner, because a notification may mean that they have room again."""
         for queue, block in self._blocked.items():
             self._blocked[queue] = block._replace(until=min(block.until, block.since + block.notify_delay_us))
 
     def unblock_all(self) -> None:
-        """Forget which queues were at their limit, so that the next poll tries all of them."""
+        """Forget which queues were full, so that the next claim tries all of them."""
         self._blocked.clear()
 
     def unblock_for_settles(self, keys: Iterable[ClaimKey]) -> None:
-        """Resume fetching from the queues of these jobs, which have just finished.
-
-        The worker skips a queue that has reached its concurrency limit. A finished job makes room, so the transaction
-        that saves its result can also fetch a new job.
-        """
+        """Unblock the queues of these claims. A settle makes room, so its turn can also claim a new job."""
         if self._queue_by_claim:
             for key in keys:
                 if (queue := self._queue_by_claim.get(key)) is not None:
                     self._blocked.pop(queue, None)
 
     def ended(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop tracking these claimed jobs, because their outcomes have been written."""
+        """Stop tracking these claims, because they are settled."""
         if self._queue_by_claim:
             for key in keys:
                 self._queue_by_claim.pop(key, None)
@@ -111,7 +98,7 @@ class WorkerLimits:
     def handle_claim_result(
         self, lanes: Sequence[Lane], limited: Sequence[LimitedQueue], claims: Sequence[Claim], now: int, wall_now: int
     ) -> Collection[str]:
-        """Update what the worker knows of each queue's concurrency and rate limit, after it has claimed jobs.
+        """Update what the worker knows of the limited queues from the reply to a claim.
 
         Return the queues in which a limit stopped the worker from claiming more. Those queues may still have ready
         jobs.
@@ -128,10 +115,9 @@ class WorkerLimits:
         return [state.queue for state in limited if self._update_block(state, state.queue in started, now, wall_now)]
 
     def _update_block(self, limited: LimitedQueue, started: bool, now: int, wall_now: int) -> bool:
-        """Stop polling a queue for a while if it has reached its concurrency or rate limit. Return True if polling
-        stops.
+        """Block a queue for a while if it is full, or briefly if the turn did not lock its limit.
 
-        Polling also stops briefly if the worker's last claim did not get the database lock that protects the limit.
+        Return True if the queue is now blocked.
         """
         before = self._blocked.pop(limited.queue, None)
         if limited.next_at is not None:

@@ -1,6 +1,6 @@
-"""Decide when a worker next tries to claim jobs, and when it saves the results of finished ones.
+"""Decide when a worker next claims jobs, and when it settles the runs that have ended.
 
-This module does no I/O.
+A settle saves a run's outcome. A turn is the transaction that settles and claims. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -119,26 +119,25 @@ class PollTimer:
         self._last_claim_at = now
 
 
-# ── When to save results ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── When to settle ────────────────────────────────────────────────────────────────────────────────────────────────────
 MAX_SETTLE_DELAY_US = 2 * MS
-"""The longest time that a finished run's outcome waits to be written in one transaction with other outcomes."""
+"""The longest time that a settle waits to share a turn with other settles."""
 
 LINGER_US = 20 * MS
-"""How long a worker may delay saving a successful result, in the hope that another job arrives.
+"""How long the settle of a success may wait, in the hope that another job arrives.
 
-The worker can then save the result and claim the new job in one transaction. The delay is measured from the last poll
-that found a job.
+One turn can then settle the old job and claim the new one. The delay is measured from the last poll that found a job.
 """
 
 MIN_STREAM = 2
 MAX_STREAM = 256
 """The upper bound on how many polls in a row must find a job before the worker treats jobs as a steady stream.
 
-During a steady stream, the worker delays saving each successful result until it claims the next job, which saves a
-transaction. But that slows down an application that waits for each result before it enqueues the next job.
+During a steady stream, the worker settles each success only when it claims the next job, which saves a turn. But that
+slows down an application that waits for each result before it enqueues the next job.
 
 The threshold therefore adapts, between `MIN_STREAM` and this value. If the stream stops just as the worker begins to
-delay results, the delay is the likely cause, so the threshold doubles. If the stream stops at any other time, the
+delay settles, the delay is the likely cause, so the threshold doubles. If the stream stops at any other time, the
 threshold halves.
 """
 
@@ -148,14 +147,14 @@ _ADAPTED = int(Flag.REPORTS_END)
 
 
 class SettleTimer:
-    """Decides when a worker saves the results of finished jobs, so that several can share one transaction.
+    """Decides when a worker settles, so that several settles can share one turn.
 
-    A result normally waits up to 2 ms for other results. Two further rules save more transactions:
+    A settle normally waits up to 2 ms for others. Two further rules save more turns:
 
     - If a worker with low concurrency has a backlog, it waits for all the jobs that it has just started. One
-      transaction then saves all their results and claims the next jobs.
-    - If jobs arrive in a steady stream, a successful result waits ("lingers") until the next job arrives. One
-      transaction then saves the result and claims that job. A result never waits like this if anything depends on it.
+      turn then settles them all and claims the next jobs.
+    - If jobs arrive in a steady stream, the settle of a success waits ("lingers") until the next job arrives. One
+      turn then sends the settle and claims that job. A settle never lingers if anything depends on it.
     """
 
     def __init__(self, config: WorkerConfig) -> None:
@@ -166,7 +165,7 @@ class SettleTimer:
         self._stream = 0
         self._stream_needed = MIN_STREAM
         self.polls_slowly = False
-        """True while the worker spares a busy database. Results then linger too, because each turn also claims."""
+        """True while the worker spares a busy database. Settles then linger too, because each turn also claims."""
 
     @property
     def expects_job(self) -> bool:
@@ -195,12 +194,12 @@ class SettleTimer:
             self._just_started.difference_update([settle.job_id for settle in settles])
 
     def due_at(self, ended: Collection[Settle], ended_since: int, running: int, *, may_linger: bool) -> int:
-        """Return the time at which the worker should save its unsaved job results.
+        """Return when to send the waiting settles.
 
-        - `ended`: the unsaved results.
+        - `ended`: the waiting settles.
         - `ended_since`: when they began to wait.
         - `running`: the number of jobs that are still running.
-        - `may_linger`: whether successes may be saved later, in the transaction that claims the next job.
+        - `may_linger`: whether successes may be settled later, in the turn that claims the next job.
         """
         if len(ended) < self._batch_size and running > 0:
             due_at = ended_since + MAX_SETTLE_DELAY_US
@@ -213,15 +212,12 @@ class SettleTimer:
         return due_at
 
     def runs_to_wait_for(self, ended: int) -> int:
-        """Return how many more jobs should finish before the worker saves their results in one batch.
-
-        `ended` is the number of finished jobs whose results are already waiting.
-        """
+        """Return how many more runs should end before the next turn, if `ended` settles are already waiting."""
         return max(1, self._batch_size - ended, len(self._just_started)) if ended else 1
 
 
 def _has_no_dependants(settle: Settle) -> bool:
-    """Return whether this job's result can be saved a little later without making anything else wait.
+    """Return whether this settle can be delayed without making anything else wait.
 
     The job must have succeeded without a result for its caller, and no other job may depend on it. It also must not
     hold anything that other jobs wait for: a unique key, its place in an ordered sequence of jobs, or capacity under a
