@@ -397,6 +397,7 @@ def test_tasks_without_a_single_call_are_refused_at_the_declaration(one_shop):
         (lambda: app.routine(continuous=True, atomic=True)(plain), "continuous routine cannot be atomic"),
         (lambda: app.chunk_task(atomic=True)(items), "chunk task cannot be atomic"),
         (lambda: app.task(atomic=True)(flow), "flow cannot be atomic"),
+        (lambda: app.task(atomic=True, at_most_once=True)(plain), "not available for an atomic task"),
         (lambda: app.task(atomic=True, executor="remote", name="far")(plain), "remote task cannot be atomic"),
         (lambda: app.task(atomic=True)(coroutine), "async task cannot be atomic"),
         (lambda: app.task(atomic="default", name="named")(plain), "takes True, or a Database"),

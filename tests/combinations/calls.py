@@ -25,6 +25,7 @@ TASKS = (
     "limited",
     "limited",
     "rated",
+    "once",
     "flow",
     "limited_flow",
     "chunked",

@@ -40,6 +40,8 @@ class KnownJob:
     """Whether a flow enqueued the job."""
     has_started: bool = False
     was_dead: bool = False
+    interrupted_args: object = None
+    """The arguments of a run that has lost its worker since the job was last dead."""
     was_restored: bool = False
     may_be_merged: bool = False
     """Whether another call had the job's unique key, and so may have changed its options and parents."""
@@ -136,6 +138,7 @@ class Model:
             job.info, job.is_deleted = info, False
             if info.state is State.DEAD:
                 job.was_dead = True
+                job.interrupted_args = None
                 job.not_before, job.expires_at, job.deadline_at = -inf, inf, inf
             if was_skipped and self.may_restore and info.state is not before:
                 job.was_restored = True
@@ -178,6 +181,8 @@ class Model:
         return list(self._reasons_not_to_start(job))
 
     def _reasons_not_to_start(self, job: KnownJob) -> Iterator[str]:
+        if job.info.task == "once" and job.interrupted_args == job.info.args:
+            yield "it has at_most_once, and was interrupted"
         now = self.clock.now()
         if job.must_not_start:
             yield "it was cancelled"

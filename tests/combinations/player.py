@@ -213,6 +213,9 @@ class Player:
     @step
     def crash(self) -> None:
         """Lose the worker. Its runs then try to store their outcomes, as those of a frozen worker would."""
+        for job in self.model.unfinished():
+            if job.info.state == "running":
+                job.interrupted_args = job.info.args
         self.harness.lose_worker()
         while self.open_runs:
             run = self.open_runs.pop()

@@ -45,6 +45,7 @@ class Tasks:
             ("limited_flow", flow, [SLOTS]),
         ):
             app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
+        app.task(name="once", retry=RETRY, at_most_once=True)(job)
 
         def chunk(name: list[str]) -> list[str | Exception]:
             return self._run_chunk(name)

@@ -12,7 +12,7 @@ from tests.combinations.player import STEPS
 from tests.combinations.sequences import Stage
 from tests.support.tiers import SCALE
 
-DECLARED_BY_TASKS = {"retry", "limits", "max_crashes"}
+DECLARED_BY_TASKS = {"retry", "limits", "max_crashes", "at_most_once"}
 LEFT_OUT = {
     "searchable": "It changes only how a job is found.",
     "version": "It matters only when the code changes. tests/work/flows/test_versions.py deploys it.",

@@ -179,6 +179,39 @@ def test_failed_task_is_reported_to_sentry_once(project: Project, store: App) ->
     assert found == {"shop.tasks.fail": [True], "shop.tasks.hang": [False]}
 
 
+SLOW_TASKS = """
+import time
+from relet.store.connections.current import RUNNING
+
+@task
+@policy(timeout="100ms")
+def late():
+    while RUNNING.get().stop is None:
+        time.sleep(0.01)
+    return "mailed"
+
+@task
+@policy(at_most_once=True)
+def pay_out():
+    raise ValueError
+
+@task
+def control():
+    raise ValueError
+"""
+
+
+@pytest.mark.parametrize("project", ["sqlite"], indirect=True)
+def test_projects_retry_policy_repeats_neither_a_late_return_nor_an_at_most_once_task(project: Project, store: App):
+    project.add("mysite/settings.py", "TASKS['default']['OPTIONS'] = {'retry': 2}")
+    project.add("shop/tasks.py", SLOW_TASKS)
+    jobs = [store.enqueue_by_name(f"shop.tasks.{name}", {}) for name in ("late", "pay_out", "control")]
+    with project.running("manage.py", "relet", "worker"):
+        until(lambda: all(job.state.ended for job in jobs), TIMEOUT_S, 0.1)
+
+    assert [(job.state, len(job.attempts)) for job in jobs] == [("succeeded", 1), ("dead", 1), ("dead", 2)]
+
+
 MANUAL_TRANSACTIONS = """
 from shop.tasks import *
 transaction.set_autocommit(False)

@@ -321,3 +321,54 @@ async def touch(file: str) -> None:
 @app.task
 async def echo(value: object) -> object:
     return value
+
+
+# ── slow in their first run, with and without at_most_once ──
+def wait_for_the_bank(path: str) -> None:
+    mark(path, "began")
+    while current().epoch == 1 and not _may_finish(path):
+        time.sleep(0.02)
+    mark(path, "finished")
+
+
+async def await_the_bank(path: str) -> None:
+    mark(path, "began")
+    while current().epoch == 1 and not _may_finish(path):  # noqa: ASYNC110  the signal is a file
+        await asyncio.sleep(0.02)
+    mark(path, "finished")
+
+
+@app.task(retry=SOON)
+def slow_thread(path: str) -> None:
+    wait_for_the_bank(path)
+
+
+@app.task(retry=SOON)
+async def slow_async(path: str) -> None:
+    await await_the_bank(path)
+
+
+@app.task(retry=SOON, executor="process")
+def slow_process(path: str) -> None:
+    wait_for_the_bank(path)
+
+
+@app.task(retry=SOON, at_most_once=True)
+def slow_thread_once(path: str) -> None:
+    wait_for_the_bank(path)
+
+
+@app.task(retry=SOON, at_most_once=True)
+async def slow_async_once(path: str) -> None:
+    await await_the_bank(path)
+
+
+@app.task(retry=SOON, executor="process", at_most_once=True)
+def slow_process_once(path: str) -> None:
+    wait_for_the_bank(path)
+
+
+@app.task(retry=ONCE, executor="process")
+def slow_process_that_ignores_its_stop(path: str) -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    wait_for_the_bank(path)

@@ -26,6 +26,7 @@ def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded()
         is_expected=True,
         is_committed=True,
         began_no_step=True,
+        is_interrupted=True,
     )
     assert all(getattr(sent, name) != getattr(Outcome(Ended.SUCCESS), name) for name in Outcome.__struct_fields__)
     done = from_child.decode(msgspec.json.encode(RunFinished(sent, None, (), clean=True)))

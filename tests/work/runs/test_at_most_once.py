@@ -1,0 +1,193 @@
+"""Test which runs a task with `at_most_once` repeats. `tests/crash/test_slow_jobs.py` interrupts real workers."""
+
+import pytest
+
+from relet import App, Context, Flow, RetryLater, Routine, Snooze
+from relet.errors import DefinitionError, StoreUnavailable
+from relet.job.outcome import Ended, Outcome
+from relet.testing import relet_test
+from relet.work.runs.run import Run
+
+
+@pytest.fixture
+def t():
+    with relet_test(App("sqlite:///:memory:")) as harness:
+        yield harness
+
+
+@pytest.fixture
+def runs():
+    return []
+
+
+def declare(t, runs, *errors, **options):
+    """Declare a task that raises these errors in its first runs."""
+    t.app.tasks.clear()
+
+    @t.app.task(name="pay", **{"at_most_once": True, **options})
+    def pay(ctx: Context, amount: int = 1) -> None:
+        runs.append(amount)
+        if len(runs) <= len(errors):
+            raise errors[len(runs) - 1]
+
+    return pay
+
+
+def release_unstarted(t, task):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Run, "admit", lambda run: Outcome(Ended.RELEASE, started=False))
+        assert t.run_at_most({task: 1}) == 1
+
+
+@pytest.mark.parametrize("was_released", [False, True])
+@pytest.mark.parametrize(
+    ("error", "options", "expected"),
+    [
+        (ValueError(), {}, ("dead", 1)),
+        (ConnectionError(), {}, ("dead", 1)),
+        (SystemExit(), {}, ("dead", 1)),
+        (ValueError(), {"at_most_once": False}, ("succeeded", 2)),
+        (ValueError(), {"retry": 2}, ("succeeded", 2)),
+        (ValueError(), {"max_attempts": 2}, ("succeeded", 2)),
+        (RetryLater(1), {}, ("succeeded", 2)),
+        (Snooze(1), {}, ("succeeded", 2)),
+    ],
+)
+def test_job_runs_again_only_if_its_task_asks_for_that(t, runs, error, options, expected, was_released):
+    pay = declare(t, runs, error, **options)
+    job = pay.options(max_attempts=5).enqueue()
+    if was_released:
+        release_unstarted(t, pay)
+    t.run_until_idle(skip_ahead=True)
+
+    assert (job.state, len(runs)) == expected
+
+
+def test_each_crash_needs_an_operators_retry_even_between_snoozes_and_releases(t, runs):
+    pay = declare(t, runs, Snooze(1))
+    job = pay.enqueue()
+    t.run_until_idle()
+    t.advance(1)
+    for count in (2, 3):
+        t.crash(pay, at="before_commit")
+        release_unstarted(t, pay)
+        t.run_until_idle()
+        assert (t.app.dead.get(job.id).reason, len(runs)) == ("interrupted", count)
+        t.app.dead.retry(job.id)
+    release_unstarted(t, pay)
+    t.run_until_idle()
+
+    assert (job.state, len(runs)) == ("succeeded", 4)
+
+
+def test_job_that_may_have_begun_becomes_a_dead_letter(t, runs):
+    pay = declare(t, runs)
+    job = pay.enqueue()
+    t.crash(pay, at="claim")
+    t.run_until_idle()
+
+    assert (job.state, runs) == ("dead", [])
+
+
+def test_job_that_waits_for_a_retry_when_the_option_is_added_runs(t, runs):
+    job = declare(t, runs, ValueError(), at_most_once=False).enqueue()
+    t.run_until_idle()
+    declare(t, runs)
+    t.run_until_idle(skip_ahead=True)
+
+    assert (job.state, len(runs)) == ("succeeded", 2)
+
+
+@pytest.mark.parametrize(("amount", "expected"), [(1, ("dead", [1])), (2, ("succeeded", [1, 2]))])
+def test_interrupted_unique_job_runs_only_with_new_arguments(t, runs, amount, expected):
+    pay = declare(t, runs, unique="all", rerun=True)
+    job = pay.enqueue(1)
+    t.crash(pay, at="before_commit")
+    pay.enqueue(amount)
+    t.run_until_idle()
+
+    assert (job.state, runs) == expected
+
+
+@pytest.mark.parametrize(("at_most_once", "state"), [(True, "dead"), (False, "scheduled")])
+def test_outage_of_the_store_during_a_run_does_not_repeat_it(t, monkeypatch, at_most_once, state):
+    answers = []
+
+    def fail(*_):
+        raise StoreUnavailable("the server is down")
+
+    @t.app.task(at_most_once=at_most_once)
+    def book(ctx: Context) -> None:
+        try:
+            ctx.checkpoint(1)
+        except StoreUnavailable as error:
+            answers.extend([ctx.is_final(error), not ctx.will_run_again(error)])
+            raise
+
+    monkeypatch.setattr("relet.work.runs.checkpoints.save", fail)
+    job = book.enqueue()
+    t.run_until_idle()
+
+    assert (job.state, answers) == (state, [at_most_once] * 2)
+
+
+@pytest.mark.parametrize("as_class", [False, True])
+def test_interrupted_routine_runs_again_only_at_its_next_due_time(runs, as_class):
+    class Rent(Routine):
+        every = "1h"
+        at_most_once = True
+
+        def run(self, ctx):
+            runs.append(ctx.job_id)
+
+    def rent(ctx: Context):
+        runs.append(ctx.job_id)
+
+    app = App("sqlite:///:memory:")
+    app.routine(Rent) if as_class else app.routine(every="1h", at_most_once=True)(rent)
+    with relet_test(app) as t:
+        t.fire()
+        job = t.crash(*app.tasks.values(), at="before_commit")
+        t.play("90m")
+
+        assert (job.state, len(runs), len(set(runs))) == ("dead", 2, 2)
+
+
+def plain() -> None: ...
+def items(rows: list[int]) -> None: ...
+def checkout(flow: Flow) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("kind", "declare_in"),
+    [
+        ("flow", lambda app: app.task(at_most_once=True)(checkout)),
+        ("chunk task", lambda app: app.chunk_task(at_most_once=True)(items)),
+        ("remote task", lambda app: app.task(at_most_once=True, executor="remote")(plain)),
+        ("continuous routine", lambda app: app.routine(at_most_once=True, continuous=True)(plain)),
+    ],
+)
+def test_option_is_refused_where_runs_must_be_repeated(t, kind, declare_in):
+    with pytest.raises(DefinitionError, match=f"at_most_once is not available for a {kind}"):
+        declare_in(t.app)
+
+
+@pytest.mark.parametrize("role", ["step", "undo", "child"])
+def test_flow_runs_such_a_task_only_as_a_child(t, runs, role):
+    pay = declare(t, runs)
+    other = t.app.task(plain)
+
+    @t.app.task
+    def order(flow: Flow) -> None:
+        if role == "undo":
+            flow.step(other.call(), undo=pay)
+        (flow.step if role == "step" else flow.run)(pay.call())
+
+    job = order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+
+    if role == "child":
+        assert (job.state, runs) == ("succeeded", [1])
+    else:
+        assert "at_most_once" in t.app.dead.get(job.id).error
+        assert runs == []
