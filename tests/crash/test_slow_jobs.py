@@ -115,6 +115,20 @@ def test_effects_and_final_state_of_a_slow_job(harness: Harness, incident, by_de
         assert result_of(letter)[:2] == ("succeeded", 2)
 
 
+def test_worker_that_refuses_a_repeat_logs_no_start_and_counts_no_failure(sqlite_harness: Harness, caplog):
+    caplog.set_level("INFO", "relet")
+    once, control = (task.enqueue(sqlite_harness.marks_path) for task in (tasks.slow_async_once, tasks.slow_async))
+    killed = sqlite_harness.process()
+    until(lambda: len(sqlite_harness.marks()) == 2)
+    killed.kill()
+    worker = sqlite_harness.worker()
+    sqlite_harness.ended(control)
+
+    assert until(lambda: sqlite_harness.events_named("job.dead"))[0]["job"] == str(once.id)
+    assert [event["job"] for event in sqlite_harness.events_named("job.started")] == [str(control.id)]
+    assert worker.status().jobs_failed == 0
+
+
 def test_killed_child_makes_a_dead_letter_despite_the_retry_policy(sqlite_harness: Harness):
     job = tasks.slow_process_once.enqueue(sqlite_harness.marks_path)
     sqlite_harness.worker()

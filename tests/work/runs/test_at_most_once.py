@@ -3,6 +3,7 @@
 import pytest
 
 from relet import App, Context, Flow, RetryLater, Routine, Snooze
+from relet.clock import SECOND
 from relet.errors import DefinitionError, StoreUnavailable
 from relet.job.outcome import Ended, Outcome
 from relet.testing import relet_test
@@ -78,6 +79,18 @@ def test_each_crash_needs_an_operators_retry_even_between_snoozes_and_releases(t
     t.run_until_idle()
 
     assert (job.state, len(runs)) == ("succeeded", 4)
+
+
+@pytest.mark.parametrize("limit", ["timeout", "deadline"])
+def test_run_that_is_out_of_time_counts_as_interrupted(t, limit):
+    @t.app.task(at_most_once=True, retry=3, **{limit: "10s"})
+    def pay() -> None:
+        t.app.clock.advance(11 * SECOND)
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert t.app.dead.get(job.id).reason == "interrupted"
 
 
 def test_job_that_may_have_begun_becomes_a_dead_letter(t, runs):
