@@ -9,6 +9,10 @@ ACCEPTED = {
     r"deadlock: (bulk )?delete in lock_finished, maintenance in erase_jobs": (
         "An operator deletes a job while it is being pruned. Whichever is rolled back is repeated."
     ),
+    r"deadlock: cancel( all)? in cancel_unique, (restore|retry) in waiting_lock": (
+        "An operator retries a dead job while another cancels its waiting child with the same unique key. Whichever is "
+        "rolled back is repeated."
+    ),
     r"deadlock: (?=.* in gate_new)([^,]+ in (gate_new|gate_lock|enqueue_single)(, |$))+": (
         "A job has two limits, and the first use of a key creates its row out of order. The admission is repeated."
     ),

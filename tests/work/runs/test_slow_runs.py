@@ -155,6 +155,16 @@ def test_other_reasons_to_stop_win_over_a_late_return(rig, incident, ended):
     assert rig.finish().ended is ended
 
 
+def test_abandoned_run_is_not_told_that_its_return_counts(rig):
+    """Django's integration asks before it sends the signal for a success."""
+    rig.start(rig.ask_the_bank, timeout="1m")
+    rig.after(60)
+    assert rig.run.accept_late_return()
+
+    rig.after(20)
+    assert not rig.run.accept_late_return()
+
+
 def waiting_function(rig, kind):
     async def awaits():
         await rig.ask_the_bank_async()

@@ -223,6 +223,13 @@ class Undo:
         if task._spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None
+        if task._spec.at_most_once:
+            error = (
+                "its job may have had its effect, but has at_most_once, so it was not repeated to learn its result. "
+                "Undo it by hand, because a retry would run it again"
+            )
+            self._failed.append(replace(ended, error=error))
+            return None
         # The step may have had its side effect, but it saved no result, and undoing it requires one.
         # Run the step again to get that result.
         # Reuse the step's idempotency key, so that the side effect happens only once.
