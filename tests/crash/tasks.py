@@ -8,11 +8,12 @@ import asyncio
 import ctypes
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -249,6 +250,37 @@ def hold_the_lock(path: str, milliseconds: int) -> str:
         ctypes.PyDLL(None).usleep(milliseconds * 1000)
     mark(path, "ended")
     return "done"
+
+
+def _lock_the_file(path: str, file: str, seconds: float) -> None:
+    """Keep SQLite's write lock in back-to-back transactions, and check the lease in them and after them."""
+    mark(path, "began")
+    with closing(sqlite3.connect(file, timeout=60)) as db:
+        for duration in (seconds, 1, 1):
+            db.execute("begin immediate")
+            mark(path, "locked")
+            time.sleep(duration)
+            current().lease.check()
+            db.commit()
+    time.sleep(1)
+    current().lease.check()
+
+
+@app.task
+def lock_in_thread(path: str, file: str, seconds: float) -> None:
+    _lock_the_file(path, file, seconds)
+
+
+@app.task(executor="process")
+def lock_in_child(path: str, file: str, seconds: float) -> None:
+    _lock_the_file(path, file, seconds)
+
+
+@app.task
+def lock_with_gil(path: str, seconds: int) -> None:
+    with current().transaction():
+        mark(path, "locked")
+        ctypes.PyDLL(None).sleep(seconds)
 
 
 @app.task

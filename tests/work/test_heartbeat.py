@@ -178,3 +178,13 @@ def test_lease_is_no_longer_renewed_after_the_heartbeat_is_stopped() -> None:
     heartbeat = make_heartbeat()
     heartbeat.end()
     assert heartbeat.next(40 * SECOND).step is HeartbeatStep.SLEEP
+
+
+def test_extension_in_a_file_counts_only_if_it_was_written_before_the_deadline() -> None:
+    heartbeat = Heartbeat(WorkerConfig(), Random(1))
+    heartbeat.opened(0)
+    heartbeat.extended(70 * SECOND, 80 * SECOND)
+    assert heartbeat.deadline == 151 * SECOND
+    assert heartbeat.contact(80 * SECOND) is None, "Workers without such files still need time to renew."
+    heartbeat.extended(150 * SECOND, 151 * SECOND)
+    assert heartbeat.must_give_up(151 * SECOND)

@@ -188,6 +188,7 @@ def test_sqlite_being_locked_by_another_writer_is_recorded_as_a_store_outage_not
     time.sleep(OUTAGE_S)
     blocker.execute("rollback")  # pyright: ignore[reportUnknownMemberType]
     blocker.close()
+    sandbox.ended(tasks.nap.enqueue(sandbox.ledger, 0, 0))  # The outage lasts until a worker has written again.
     _assert_outage_recorded(sandbox, began)
 
 
@@ -200,6 +201,7 @@ def test_database_restart_is_recorded_as_a_store_outage_not_as_a_worker_failure(
     own_pg.kill()
     time.sleep(OUTAGE_S)
     own_pg.start()
+    until(lambda: len(own_sandbox.emitted("session.opened")) >= 4)  # For a worker, the outage lasts until it is back.
     _assert_outage_recorded(own_sandbox, began)
 
 
@@ -218,7 +220,6 @@ def _start_two_workers(sandbox: Sandbox) -> None:
 
 def _assert_outage_recorded(sandbox: Sandbox, began: float) -> None:
     """Assert that the outage is recorded only once, although both workers experienced it."""
-    until(lambda: len(sandbox.emitted("session.opened")) >= 4)  # For a worker, the outage lasts until it is back.
     shortest_us = 0.5 * OUTAGE_S * SECOND
     longest_us = 1.5 * (time.monotonic() - began) * SECOND
 
