@@ -252,6 +252,14 @@ def hold_the_lock(path: str, milliseconds: int) -> str:
     return "done"
 
 
+@app.task
+def always_hold_gil(path: str, seconds: int) -> int:
+    mark(path, "began")
+    ctypes.PyDLL(None).sleep(seconds)
+    current().lease.check()
+    return os.getpid()
+
+
 def _lock_the_file(path: str, file: str, seconds: float) -> None:
     """Keep SQLite's write lock in back-to-back transactions, and check the lease in them and after them."""
     mark(path, "began")
