@@ -42,6 +42,7 @@ SWITCH_TIMEOUT_S = 5.0
 Relet uses another SQLite library (apsw), and the two must not share a file. Relet finishes its open transactions before
 it closes the file. Five seconds is also the default lock timeout of `sqlite3`.
 """
+SWITCH_TRIES = 20
 
 DEADLOCK_CHECK_AFTER_US = 250 * MS
 """How long to wait for the write lock before checking whether the calling code itself holds it (a deadlock).
@@ -216,9 +217,20 @@ def _switch_to_sqlite3(file: _StoreFile, path: str) -> None:
     file.shared = True
     listen_to_pools()
     for holder in list(file.holders):
-        if why_file_is_busy := holder.close_between_transactions(SWITCH_TIMEOUT_S):
+        if why_file_is_busy := _close_apsw_connection(file, holder):
             raise sqlite3.OperationalError(f"{path} cannot be opened with sqlite3 right now: {why_file_is_busy}")
         file.holders.discard(holder)
+
+
+def _close_apsw_connection(file: _StoreFile, holder: LibraryUser) -> str:
+    """Close a connection that uses apsw. Return "", or the reason why it could not be closed in time."""
+    why_busy = ""
+    for _ in range(SWITCH_TRIES):
+        why_busy = holder.close_between_transactions(SWITCH_TIMEOUT_S / SWITCH_TRIES)
+        # Another thread may have closed it first. It can then be busy with `sqlite3`, waiting for the write lock.
+        if not why_busy or holder not in file.holders:
+            return ""
+    return why_busy
 
 
 def _path(database: Any) -> str:
