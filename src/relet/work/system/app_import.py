@@ -12,6 +12,8 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, cast
 
+from relet.errors import DefinitionError
+
 SETTINGS_VARIABLE = "DJANGO_SETTINGS_MODULE"
 
 
@@ -34,6 +36,8 @@ def import_app_module(name: str) -> ModuleType:
 
 
 def _needs_django_setup(error: BaseException) -> bool:
+    if isinstance(error, DefinitionError):  # `atomic=True` finds the project's database only after the setup.
+        return "relet.contrib.django.project" in sys.modules
     exceptions: Any = sys.modules.get("django.core.exceptions")
     return exceptions is not None and isinstance(
         error, (exceptions.AppRegistryNotReady, exceptions.ImproperlyConfigured)
