@@ -162,3 +162,10 @@ def test_resetting_the_cursors_makes_a_worker_read_its_queues_from_the_start() -
     record_claim(lanes, lanes.next(0), claim(5, queue="a"), limit=1, took=300 * MS)
     lanes.reset_positions()
     assert lanes.next(10).full
+
+
+def test_stall_during_a_query_postpones_the_next_one_only_for_a_limited_time() -> None:
+    lanes = Lanes({"a": 1})
+    record_claim(lanes, lanes.next(0), took=95 * SECOND)
+    lanes.update([("a", -1)], 0, 95 * SECOND)
+    assert lanes.full_scan_at() == lanes.fetch_at() == 20 * SECOND

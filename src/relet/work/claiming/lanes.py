@@ -50,6 +50,8 @@ TIME_BUDGET_RATIO = 20
 For example, it waits at least 200 ms after a 10 ms query, so the query uses at most 5% of its time. Full scans and
 fetches of the lanes are throttled separately.
 """
+MAX_QUERY_PAUSE_US = 20 * SECOND
+"""The limit of that wait. A query can seem to take minutes, if a job held the GIL or SQLite's write lock meanwhile."""
 
 FORGET_US = 300 * SECOND
 """How long a queue may stay without ready jobs before the worker stops polling it.
@@ -83,6 +85,11 @@ class LanePlan(NamedTuple):
     If a lane is full of jobs that this worker cannot run, later scans can start after that last job. The tuple is empty
     unless recent scans were slow and the last one found too few jobs.
     """
+
+
+def query_pause_us(took_us: int) -> int:
+    """Return how long to wait before repeating a query that took this long."""
+    return min(TIME_BUDGET_RATIO * took_us, MAX_QUERY_PAUSE_US)
 
 
 class Lanes:
@@ -140,7 +147,7 @@ class Lanes:
         """
         usual_us = SECOND if self._all_fit or self.is_announced else REFRESH_INTERVAL_US
         min_interval_us = 0 if self._needs_fetch else usual_us
-        return self._fetched_at + max(min_interval_us, TIME_BUDGET_RATIO * self._fetch_took_us)
+        return self._fetched_at + max(min_interval_us, query_pause_us(self._fetch_took_us))
 
     @property
     def never_fetched(self) -> bool:
@@ -284,7 +291,7 @@ class Lanes:
         where the previous one stopped. The next full scan may come sooner if such a poll has found too few jobs, or if
         tenants take turns in a queue.
         """
-        wait = TIME_BUDGET_RATIO * self._full_scan_took_us
+        wait = query_pause_us(self._full_scan_took_us)
         return self._last_full_scan_at + (wait if self._needs_full_scan or self._has_tenants else max(SECOND, wait))
 
     @property
