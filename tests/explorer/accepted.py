@@ -13,6 +13,9 @@ ACCEPTED = {
         "An operator retries a dead job while another cancels its waiting child with the same unique key. Whichever is "
         "rolled back is repeated."
     ),
+    r"deadlock: cancel in lock_(waiting|scheduled|ready), purge in erase_control": (
+        "A job that was cancelled in its last run is cancelled again while it is purged. Whichever is rolled back is repeated."
+    ),
     r"deadlock: (?=.* in gate_new)([^,]+ in (gate_new|gate_lock|enqueue_single)(, |$))+": (
         "A job has two limits, and the first use of a key creates its row out of order. The admission is repeated."
     ),
