@@ -409,18 +409,13 @@ def _suspect(sandbox: Sandbox, task: str, job_id: bytes) -> None:
 
 # ── worker lifecycle ──
 @pytest.mark.slow
-def test_draining_worker_finishes_its_running_jobs_and_starts_no_new_ones(
-    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_draining_worker_finishes_its_running_jobs_and_starts_no_new_ones(sandbox: Sandbox) -> None:
     worker = sandbox.worker(lease="10m", grace="1h")
     job = tasks.wait_for_signal.enqueue(sandbox.ledger)
     until(sandbox.lines)
-    claims_ended = threading.Event()
-    end_claims = worker._end_claims
-    monkeypatch.setattr(worker, "_end_claims", lambda *args: (end_claims(*args), claims_ended.set()))
     worker.drain()
     assert worker.status().is_draining
-    assert claims_ended.wait(WAIT_SECONDS)
+    until(lambda: worker._dispatcher.consumer.stopping)
     waiting = tasks.add.enqueue(1, 1)
     assert not worker.wait("400ms")  # A worker that still claimed jobs would poll several times in this period.
     sandbox.let_jobs_finish()

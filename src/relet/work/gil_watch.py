@@ -72,7 +72,12 @@ class GilWatch:
             return []
         self._await_beat()
         # A renewal needs the GIL many times, so a series of shorter calls can prevent it too.
-        stalls = [stall for stall in self._stalls.copy() if stall.ended_at > heartbeat.renewed_at]
+        renewed_at = heartbeat.renewed_at
+        stalls = [
+            stall._replace(began_at=max(stall.began_at, renewed_at))
+            for stall in self._stalls.copy()
+            if stall.ended_at > renewed_at
+        ]
         return stalls if total_us(stalls) > heartbeat.lease_us // 2 else []
 
     def _await_beat(self) -> None:
