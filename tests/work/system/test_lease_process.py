@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+
 import pytest
 
 from relet.clock import SECOND
+from relet.supervise.strays import start_time_of
+from relet.work.executors.guard import children
 from relet.work.supervised.protocol import Phase
 from relet.work.system.lease_process import LeaseProcessConfig
 from tests.support.programs import IS_FREE_THREADED
@@ -43,3 +51,24 @@ def test_worker_loses_its_job_when_the_gil_is_held_for_longer_than_the_configure
         until(sandbox.lines)
         second = workers.worker(*SHORT_LEASE_FLAGS)
         assert job.result("45s") == second.popen.pid
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a parent-death signal")
+def test_helper_that_was_frozen_with_its_worker_exits_when_the_worker_is_killed(tmp_path) -> None:
+    code = (
+        "from relet.work.system.lease_process import *\n"
+        "helper = LeaseProcess(LeaseProcessConfig('sqlite:///jobs.db', 90 * SECOND, SECOND, 0))\n"
+        "helper.begin()\n"
+        "os.killpg(0, signal.SIGSTOP)"
+    )
+    worker = subprocess.Popen([sys.executable, "-c", code], cwd=tmp_path, start_new_session=True)
+    try:
+        os.waitid(os.P_PID, worker.pid, os.WSTOPPED)
+        (helper,) = children(worker.pid)
+        worker.kill()
+        until(lambda: not start_time_of(helper))
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(worker.pid, signal.SIGKILL)
+        worker.wait()
