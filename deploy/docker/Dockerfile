@@ -21,7 +21,7 @@ RUN if [ -n "$PACKAGES" ]; then \
         apt-get update && apt-get install -y --no-install-recommends $PACKAGES && rm -rf /var/lib/apt/lists/*; \
     fi
 RUN useradd --uid 10001 --user-group --create-home --home-dir /app relet \
-    && install -d -o relet -g relet -m 0700 /data /backup /cluster /run/relet
+    && install -d -o relet -g relet -m 0700 /data /backup /cluster /run/relet /run/relet/locks
 COPY --from=build /opt/relet /opt/relet
 ENV PATH=/opt/relet/bin:$PATH \
     PYTHONUNBUFFERED=1 \

@@ -14,6 +14,7 @@ x-node: &node
   init: true # Reaps orphaned processes that tasks leave behind.
   environment:
     RELET_URL: cluster:////cluster/cluster.toml
+    RELET_LOCK_DIR: /run/relet/locks
     # Behind a proxy, keep --auth on in the web command of the app's relet.toml.
     FORWARDED_ALLOW_IPS: "${FORWARDED_ALLOW_IPS:-127.0.0.1}"
   # On the first start, node1 initializes the cluster, and the other nodes wait for its cluster.toml.
@@ -44,22 +45,25 @@ services:
         PACKAGES: etcd-server
     hostname: node1
     ports: ["127.0.0.1:8701:8700"]
-    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node1:/data"]
+    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node1:/data", "locks1:/run/relet/locks"]
 
   node2:
     <<: *node
     hostname: node2
     ports: ["127.0.0.1:8702:8700"]
-    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node2:/data"]
+    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node2:/data", "locks2:/run/relet/locks"]
 
   node3:
     <<: *node
     hostname: node3
     ports: ["127.0.0.1:8703:8700"]
-    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node3:/data"]
+    volumes: ["${APP:-./app}:/app:ro", "cluster:/cluster", "node3:/data", "locks3:/run/relet/locks"]
 
 volumes:
   cluster: # Contains only cluster.toml, which holds the cluster's secret key.
   node1:
   node2:
   node3:
+  locks1: # The workers' lock files, by which a restarted container gets its jobs back at once.
+  locks2:
+  locks3:

@@ -38,7 +38,8 @@ x-relet: &relet
   environment:
     RELET_URL: "postgresql://postgres:${POSTGRES_PASSWORD}@pg1,pg2,pg3/postgres"
     FORWARDED_ALLOW_IPS: "${FORWARDED_ALLOW_IPS:-127.0.0.1}"
-  volumes: ["${APP:-./app}:/app:ro"]
+    RELET_LOCK_DIR: /run/relet/locks
+  volumes: ["${APP:-./app}:/app:ro", "locks:/run/relet/locks"]
   depends_on:
     migrate:
       condition: service_completed_successfully
@@ -119,6 +120,7 @@ services:
     ports: ["127.0.0.1:8700:8700"]
 
 volumes:
+  locks: # The workers' lock files, by which a restarted container gets its jobs back at once.
   etcd1:
   etcd2:
   etcd3:

@@ -10,7 +10,8 @@ x-relet: &relet
   init: true # Reaps orphaned processes that tasks leave behind.
   environment:
     RELET_URL: "postgresql://relet:${POSTGRES_PASSWORD:?set it, or write it into .env}@db/relet"
-  volumes: ["${APP:-./app}:/app:ro"]
+    RELET_LOCK_DIR: /run/relet/locks
+  volumes: ["${APP:-./app}:/app:ro", "locks:/run/relet/locks"]
   depends_on:
     migrate:
       condition: service_completed_successfully
@@ -90,5 +91,6 @@ services:
     volumes: ["backup:/backup"]
 
 volumes:
+  locks: # The workers' lock files, by which a restarted container gets its jobs back at once.
   db:
   backup:

@@ -13,6 +13,7 @@ services:
     restart: unless-stopped
     environment:
       RELET_URL: "sqlite:////data/relet.db" # Overrides the app's relet.toml, because the app's folder is read-only.
+      RELET_LOCK_DIR: /run/relet/locks
       # The reverse proxy's address as seen from this container. For a proxy on the host, use Docker's gateway address.
       # Behind a proxy, keep --auth on in the web command of the app's relet.toml.
       FORWARDED_ALLOW_IPS: "${FORWARDED_ALLOW_IPS:-127.0.0.1}"
@@ -21,6 +22,7 @@ services:
     volumes:
       - "${APP:-./app}:/app:ro"
       - "data:/data"
+      - "locks:/run/relet/locks"
       - "backup:/backup"
     read_only: true
     tmpfs: ["/tmp", "/run/relet:uid=10001,gid=10001,mode=0700"]
@@ -29,4 +31,5 @@ services:
 
 volumes:
   data:
+  locks: # The workers' lock files, by which a restarted container gets its jobs back at once.
   backup:

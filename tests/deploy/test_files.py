@@ -158,6 +158,18 @@ def test_containers_run_as_non_root_with_read_only_file_system() -> None:
     assert all(service["read_only"] for _, service in services())
 
 
+def test_lock_files_outlast_a_restart_and_a_supervisors_state_does_not() -> None:
+    workers = [service for _, service in services() if service.get("command", ["up"])[0] in ("up", "worker")]
+    assert len(workers) >= 6
+    for service in workers:
+        volumes = [volume.removesuffix(":ro").rpartition(":")[2] for volume in service["volumes"]]
+        locks = service["environment"]["RELET_LOCK_DIR"]
+        assert locks in volumes
+        assert re.search(f"install -d -o relet .* {locks}", DOCKERFILE), "a new volume gets its owner from the image"
+        assert not any(Path("/run/relet/up").is_relative_to(volume) for volume in volumes)
+    assert "/run/relet" in found(pods()["relet-worker"]["containers"], "mountPath")
+
+
 def test_pod_disruption_budget_keeps_some_workers_running() -> None:
     [budget] = [one for one in resources() if one["kind"] == "PodDisruptionBudget"]
     [workers] = [

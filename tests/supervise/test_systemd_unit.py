@@ -32,6 +32,12 @@ def test_generated_unit_file_gives_workers_time_to_drain_and_sets_restart_to_alw
     assert parsed["Unit"]["StartLimitIntervalSec"] == "0"
 
 
+def test_lock_files_outlast_a_restart_of_the_service(tmp_path: Path) -> None:
+    service = build_unit(tmp_path, user="jobs")[1]["Service"]
+    assert (service["RuntimeDirectory"], service["Environment"]) == ("%N", "RELET_LOCK_DIR=%t/%N")
+    assert service["RuntimeDirectoryPreserve"] == "yes"
+
+
 def test_special_characters_in_paths_are_escaped(tmp_path: Path) -> None:
     _, parsed = build_unit(tmp_path, user="jobs")
     assert parsed["Service"]["ExecStart"].endswith(f'up --folder "{tmp_path}/it\'s 100%% $$here"')

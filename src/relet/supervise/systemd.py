@@ -191,6 +191,8 @@ def _hardening(service: Service) -> Iterator[str]:
     yield f"User={service.user}"
     yield "RuntimeDirectory=%N"
     yield "RuntimeDirectoryMode=0700"
+    yield "# Keep the lock files, so that a restarted service gets its jobs back at once."
+    yield "RuntimeDirectoryPreserve=yes"
     yield "Environment=RELET_LOCK_DIR=%t/%N"
     yield "# Add the folders that your jobs write to."
     yield f"ReadWritePaths={' '.join(_quote_argument(str(folder)) for folder in (service.folder, *service.writes))}"

@@ -11,6 +11,7 @@ import pytest
 from relet.errors import SettingsError
 from relet.runtime.platform.locks import default_directory
 from relet.store.port.rows import SessionRow
+from relet.work.system.host import host_name
 from relet.work.system.liveness_locks import LivenessLocks
 from tests.support.waiting import until
 
@@ -128,3 +129,34 @@ def test_default_lock_directory_ignores_environment_variables(tmp_path: Path, mo
     monkeypatch.setattr(Path, "is_dir", lambda _path: True)  # Pretend that /run/user/… exists.
     assert default_directory() == plain
     assert str(os.getuid()) in plain.name
+
+
+def test_restarted_container_recognizes_its_lock_directory_under_another_device_number(tmp_path):
+    locks = LivenessLocks(str(tmp_path), "boot")
+    inode = tmp_path.stat().st_ino
+    former = row(locks, lock_place=f"-1:{inode}", host=host_name())
+    assert locks.dead([former]) == []
+    process = holder(tmp_path)
+    assert locks.dead([former]) == []
+    process.kill()
+    process.wait()
+    others = [former._replace(host="another"), former._replace(lock_place=f"-1:{inode + 1}")]
+    assert locks.dead([former, *others]) == [former]
+
+
+@pytest.mark.parametrize(
+    ("is_pod", "mount", "is_writable", "parent"),
+    [
+        (True, "/", True, "/dev/shm"),
+        (True, "/tmp", True, "/tmp"),
+        (True, "/", False, "/tmp"),
+        (False, "/", True, "/tmp"),
+    ],
+)
+def test_only_a_pod_without_a_volume_at_tmp_uses_shared_memory(monkeypatch, is_pod, mount, is_writable, parent):
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    if is_pod:
+        monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setattr("relet.runtime.platform.locks.mounts", lambda: [(mount, "ext4")])
+    monkeypatch.setattr(os, "access", lambda *_: is_writable)
+    assert default_directory().parent == Path(parent)

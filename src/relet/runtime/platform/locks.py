@@ -10,6 +10,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from relet.runtime.platform.host import mounts
+
 if sys.platform == "win32":
     import msvcrt
 
@@ -107,7 +109,12 @@ def default_directory() -> Path:
         return Path(tempfile.gettempdir()) / "relet-locks"  # On Windows, each user has a temporary directory.
     # All workers of a user must find the same directory, whether a login shell, cron or a service manager started them.
     # Use /tmp, because /run/user/… exists only during a login, and $TMPDIR varies between processes.
-    return Path("/tmp") / f"relet-{os.getuid()}"
+    return Path("/dev/shm" if _is_pod_without_tmp_volume() else "/tmp") / f"relet-{os.getuid()}"
+
+
+def _is_pod_without_tmp_volume() -> bool:
+    """Return whether a restart of this container would empty /tmp, but keep /dev/shm, which belongs to its pod."""
+    return "KUBERNETES_SERVICE_HOST" in os.environ and "/tmp" not in dict(mounts()) and os.access("/dev/shm", os.W_OK)
 
 
 def has_trusted_owner(info: os.stat_result) -> bool:

@@ -16,6 +16,7 @@ import stat
 import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
+from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
 from relet.errors import SettingsError
@@ -23,6 +24,7 @@ from relet.runtime.clock import MS, pause
 from relet.runtime.platform import locks
 from relet.store.port.rows import SessionRow
 from relet.work.system.fork_safety import at_fork, redirect_to_null
+from relet.work.system.host import host_name
 
 _NAME = re.compile("[0-9a-f]{32}[.]lock")
 
@@ -36,13 +38,14 @@ class LivenessLocks:
         Raises SettingsError if it cannot be used.
         """
         self.boot = boot
-        self._path = _ensure_directory(Path(directory) if directory else locks.default_directory())
+        self._path = Path(directory) if directory else locks.default_directory()
         self._held: dict[bytes, int] = {}
-        info = self._path.stat()
-        self.directory_id = f"{info.st_dev}:{info.st_ino}" if locks.AVAILABLE else ""
+        info = _ensure_directory(self._path)
+        self.directory_id = f"{info.st_dev}:{info.st_ino}" if info is not None and locks.AVAILABLE else ""
         """The lock directory's `device:inode`, which lets two processes check that they see the same directory.
 
-        Empty if this system has no file locks. A dead worker is then detected only when its lease expires.
+        Empty if this system has no file locks, or no room for the directory. A dead worker is then detected only when
+        its lease expires.
         """
         at_fork(in_child=self._in_forked_child)
 
@@ -56,14 +59,14 @@ class LivenessLocks:
     def hold(self, session_id: bytes) -> None:
         """Create and lock the file that shows that the worker with this session id is alive.
 
-        The lock lasts until `release` is called or this process exits.
+        The lock lasts until `release` is called or this process exits. The file stays empty, so that it needs no
+        space. Raises OSError if it cannot be created even so.
         """
         if not locks.AVAILABLE:
             return
         fd = locks.open_lock_file(self._file(session_id), create=True)
         while not locks.try_lock(fd):  # Another worker may briefly hold the lock to test if this one is alive.
             pause(MS)
-        os.write(fd, f"{os.getpid()}\n".encode())
         self._held[session_id] = fd
 
     def release(self, session_id: bytes) -> None:
@@ -95,8 +98,14 @@ class LivenessLocks:
         return [row for row in sessions if self._is_checkable(row) and self._is_free(row.id)]
 
     def _is_checkable(self, row: SessionRow) -> bool:
-        same_directory = bool(self.directory_id) and row.host_boot == self.boot and row.lock_place == self.directory_id
+        same_directory = bool(self.directory_id) and row.host_boot == self.boot and self._is_same_place(row)
         return same_directory and row.ended_at is None and row.id not in self._held
+
+    def _is_same_place(self, row: SessionRow) -> bool:
+        device, _, inode = row.lock_place.partition(":")
+        own_device, _, own_inode = self.directory_id.partition(":")
+        # The root file system of a restarted container can have another device number, but its host name stays.
+        return inode == own_inode and (device == own_device or row.host == host_name())
 
     def _is_free(self, session_id: bytes) -> bool:
         """Return whether this worker's lock file exists but is unlocked, which means that the worker has died."""
@@ -117,26 +126,28 @@ class LivenessLocks:
             self._file(session_id).unlink()
 
 
-def _ensure_directory(path: Path) -> Path:
-    """Create the directory if necessary.
+def _ensure_directory(path: Path) -> os.stat_result | None:
+    """Create the directory if necessary, and return its status. Return None if its file system has no room for it.
 
     It must belong to this user or root, because its parent may be world-writable.
     """
+    info = None
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         info = path.lstat()
         tempfile.TemporaryFile(dir=path).close()  # The directory may exist on a read-only file system.
     except OSError as error:
-        raise SettingsError(
-            f"lock_dir: {path} cannot be used: {error.strerror or error}.\n"
-            "Without it, a dead worker is noticed only when its lease "
-            "expires.\nChoose a local directory that this user can write to, for example: RELET_LOCK_DIR=/run/relet"
-        ) from None
-    if not stat.S_ISDIR(info.st_mode) or not locks.has_trusted_owner(info):
+        if error.errno not in (ENOSPC, EDQUOT):
+            raise SettingsError(
+                f"lock_dir: {path} cannot be used: {error.strerror or error}.\n"
+                "Without it, a dead worker is noticed only when its lease expires.\n"
+                "Choose a local directory that this user can write to, for example: RELET_LOCK_DIR=/run/relet"
+            ) from None
+    if info is not None and not (stat.S_ISDIR(info.st_mode) and locks.has_trusted_owner(info)):
         raise SettingsError(
             f"lock_dir: {path} is not a directory that the current user owns.\n"
             "Workers keep lock files there to show that they are alive, and another owner could tamper with those "
             "files.\n"
             "Choose another directory, for example: RELET_LOCK_DIR=/run/relet"
         )
-    return path
+    return info
