@@ -51,3 +51,10 @@ def test_empty_frame_has_a_location_and_no_variables():
 
     assert file_of(TracebackType(None, frame, 0, 7)) == "shop.py"
     assert (frame.f_code.co_name, dict(frame.f_locals), frame.f_back) == ("charge", {}, None)
+
+
+def test_running_imports_are_listed_without_the_main_module():
+    assert defined_in("json", "importing_modules()")() == frames.importing_modules()
+    for module, listed in (("json", ["json"]), ("__main__", []), ("not_imported", [])):
+        at_top_level = eval("importing_modules()", {**vars(frames), "__name__": module})  # noqa: S307  a constant
+        assert at_top_level == listed + frames.importing_modules()

@@ -72,10 +72,11 @@ def find_app(settings: Settings, *, required: bool = True) -> FoundApp | None:
 
 
 def _with_adapted_tasks(app: App, import_path: str, rule: str) -> FoundApp:
-    """Declare the tasks of another library in the App, if it has an adapter."""
+    """Record where the App was found, and declare the tasks of another library in it, if it has an adapter."""
     from relet.app.adapter import AppLocation, load_adapter
 
     location = AppLocation(*import_path.split(":"))
+    app._hooks.app_module = location.module
     try:
         load_adapter(getattr(sys.modules[location.module], location.attribute), location)
     except ReletError:

@@ -1,7 +1,7 @@
 """OpenTelemetry tracing, from the code that enqueues a job to the run of that job.
 
     app = App("sqlite:///jobs.db")
-    instrument(app)                       # Call this in the app's module, so that child processes trace too.
+    instrument(app)                       # Call this during an import, so that child processes trace too.
 
 Requires `opentelemetry-api` and an SDK with an exporter. Names follow the semantic conventions for messaging. The trace
 context is stored with the job.

@@ -9,6 +9,9 @@ from itertools import dropwhile
 from traceback import walk_stack, walk_tb
 from types import FrameType, FunctionType, TracebackType
 
+MAIN_MODULES = ("__main__", "__mp_main__")
+"""The names of the main module, in its own process and in a child that runs it again."""
+
 _FRAMEWORKS = ("relet", "django", "django_tasks")
 _THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
 
@@ -81,3 +84,9 @@ def _never_started() -> Iterator[None]:
 def is_called_from(*packages: str) -> bool:
     """Return whether code of one of these packages or modules is among the callers."""
     return any(module_of(frame).startswith(packages) for frame in stack_from(sys._getframe(1)))
+
+
+def importing_modules() -> list[str]:
+    """Return the modules whose top level is running in this thread, innermost first. The main module is left out."""
+    names = [module_of(frame) for frame in stack_from(sys._getframe(1)) if frame.f_code.co_name == "<module>"]
+    return [name for name in names if name in sys.modules and name not in MAIN_MODULES]

@@ -26,6 +26,7 @@ from relet.context import Context, current
 from relet.context.tracing import Tracing
 from relet.errors import DefinitionError, UsageError, Verdict
 from relet.formats.textsafe import describe, storable
+from relet.introspection.frames import MAIN_MODULES, importing_modules
 from relet.job.job import NewJob, Options
 from relet.job.steps import StepRow
 from relet.job.trace import DELAYED, encode_trace
@@ -62,7 +63,7 @@ class HookedTask(Protocol):
 class Hook:
     """One hook: a generator function, and the tasks to which it applies."""
 
-    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "tasks")
+    __slots__ = ("_fn", "_takes_argument", "is_async", "is_required", "kind", "name", "registered_in", "tasks")
 
     def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
         """Validate the hook's generator function `fn`. Raises DefinitionError.
@@ -100,6 +101,28 @@ class Hook:
         self._fn = fn
         self._takes_argument = bool(required)
         self.tasks = frozenset(tasks)
+        self.registered_in = ""
+        """The module whose import has registered the hook, or "" if a script or a later call has."""
+        self.is_required = False
+        """Whether every child process of a worker needs the hook. Relet's own setup for certain tasks is optional."""
+
+    @classmethod
+    def of_application(cls, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> Hook:
+        """Create a hook that the application is registering now, and remember from where a child process can load it."""
+        hook = cls(fn, kind, tasks)
+        hook.registered_in = next(iter(importing_modules()), "")
+        hook.is_required = True
+        return hook
+
+    @property
+    def key(self) -> str:
+        """Identifies the hook in every process that has registered it."""
+        fn = getattr(self._fn, "func", self._fn)  # A partial has no name of its own.
+        module = "" if fn.__module__ in MAIN_MODULES else fn.__module__
+        return " ".join([self.kind, f"{module}:{getattr(fn, '__qualname__', '')}", *sorted(self.tasks)])
+
+    def is_for(self, task_name: str) -> bool:
+        return not self.tasks or task_name in self.tasks
 
     def begin(self, argument: object = None) -> Any:
         """Call the hook, which is a generator function, and return the generator.
@@ -115,7 +138,7 @@ class Hook:
 
         Raises DefinitionError if an async hook would wrap a sync task.
         """
-        if self.tasks and task.name not in self.tasks:
+        if not self.is_for(task.name):
             return False
         if self.is_async and not task.is_async:
             raise DefinitionError(
@@ -163,6 +186,11 @@ class Around:
 
         It traces enqueues too, through a hook that `set_tracing` registers.
         """
+        self.app_module = ""
+        """The module from which a command has loaded the app and its hooks, or "" in a program of the user's own."""
+
+    def all(self) -> list[Hook]:
+        return [*self.runs, *self.enqueues, *self.workers]
 
     def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
         """Register the hooks of an integration such as Sentry. They replace the hooks that it registered earlier.
@@ -170,7 +198,10 @@ class Around:
         The integration's hooks wrap the user's hooks. It therefore sees when a user's hook fails, or handles an error
         by postponing the job (`Snooze`).
         """
-        for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
+        for hooks, hook in (
+            (self.enqueues, Hook.of_application(enqueue, "enqueue")),
+            (self.runs, Hook.of_application(run, "run")),
+        ):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
         self.steps[name] = step
 
@@ -401,7 +432,7 @@ def set_tracing(around: Around, tracing: Tracing | None) -> None:
             enqueue._jobs = traced_jobs
             yield
 
-    hook = Hook(getattr(tracing, "around_enqueue", call_sending), "enqueue")
+    hook = Hook.of_application(getattr(tracing, "around_enqueue", call_sending), "enqueue")
     hook.name = _TRACING
     around.enqueues.insert(0, hook)
     if around_step := getattr(tracing, "around_step", None):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.declare import TaskDecorator, TaskMixin
+from relet.app.tasks.hooks import Hook
 from relet.app.tasks.options import TaskOptions, check_option_names
 from relet.app.tasks.task import AnyTask
 from relet.errors import DefinitionError, ModuleFailed, UsageError
@@ -73,7 +74,7 @@ class WasmMixin(TaskMixin):
             body = _WasmTaskBody(
                 task, Path(inspect.getfile(stub)).absolute().parent / path, limits, _tasks_by_function_name(task, tasks)
             )
-            self.around_worker(body.compile_ahead)
+            self._hooks.workers.append(Hook(body.compile_ahead, "worker"))
             return task
 
         return declare

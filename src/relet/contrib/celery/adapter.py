@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from relet.app import App
 from relet.app.adapter import Adapter
+from relet.app.tasks.hooks import Hook
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.broker_features import find_broker_features
 from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, marked_not_begun
@@ -102,7 +103,7 @@ class CeleryAdapter(Adapter):
         self.bridge.import_native_tasks()
         self._celery.finalize()
         self._declare()
-        self.bridge.app.around_worker(self._around_worker)
+        self.bridge.app._hooks.workers.append(Hook(self._around_worker, "worker"))
 
     def _declare(self) -> None:
         declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)

@@ -71,7 +71,7 @@ def _import_tasks(main: MainModule, preload: Preload) -> Preloaded:
     snapshot = unshareable_resources if preload.is_application else process_resources
     try:
         before = snapshot()
-        tasks = [find_task(main, *address) for address in preload.tasks]
+        tasks = [find_task(main, preload.source, *address).task for address in preload.tasks]
         for task in tasks:
             task._switch_store(preload.url)
         if preload.is_application:

@@ -26,6 +26,7 @@ from relet.runtime.clock import FAR_FUTURE, FAR_PAST, SECOND, Clock
 from relet.runtime.events import Emitter
 from relet.work.executors.child_process import IMPORT_TIMEOUT_US, ChildBounds, ChildProcess, connect, spawn
 from relet.work.executors.child_protocol import Preload, Preloaded, TaskAddress
+from relet.work.system.child_hooks import AppSource
 from relet.work.system.framing import frame
 
 ENTRY_POINT = "relet.work.executors.fork_server_main:serve_forks"
@@ -97,10 +98,17 @@ class ForkServers:
     """The fork servers of one process pool, by the module that each has imported. Only the pool's thread uses them."""
 
     def __init__(
-        self, application: tuple[TaskAddress, ...], url: str, folder: Path | None, clock: Clock, emit: Emitter
+        self,
+        application: tuple[TaskAddress, ...],
+        source: AppSource,
+        url: str,
+        folder: Path | None,
+        clock: Clock,
+        emit: Emitter,
     ) -> None:
         """`application` lists the tasks to import for `fork_children`. It is empty without that setting."""
         self._application = application
+        self._source = source
         self._url = url
         self._folder = folder
         self._clock = clock
@@ -110,6 +118,11 @@ class ForkServers:
 
     def __len__(self) -> int:
         return len(self._servers)
+
+    @property
+    def has_application(self) -> bool:
+        """Whether all children are forked from one import of the application."""
+        return APPLICATION in self._servers
 
     def load_application(self) -> bool:
         """Start the server for `fork_children` if it is needed. Return True while it is importing the application."""
@@ -125,7 +138,7 @@ class ForkServers:
         Return None if the child must start as a new interpreter.
         """
         with suppress(OSError):
-            if APPLICATION in self._servers:
+            if self.has_application:
                 return self._servers[APPLICATION].fork(bounds)
             if bounds.cpu_us is None:
                 return None
@@ -142,7 +155,13 @@ class ForkServers:
 
     def _server(self, key: str, tasks: tuple[TaskAddress, ...]) -> ForkServer:
         if key not in self._servers:
-            preload = Preload(tasks, self._url, root_logger.getEffectiveLevel(), is_application=key == APPLICATION)
+            preload = Preload(
+                tasks,
+                self._url,
+                root_logger.getEffectiveLevel(),
+                is_application=key == APPLICATION,
+                source=self._source,
+            )
             self._servers[key] = ForkServer(preload, self._folder, self._clock.steady())
         return self._servers[key]
 

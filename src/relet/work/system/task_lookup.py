@@ -16,6 +16,7 @@ from relet.app.tasks.task import AnyTask, Task
 from relet.errors import DefinitionError, UsageError
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES, refusal
 from relet.work.system.app_import import import_app_module
+from relet.work.system.child_hooks import AppSource, MissingHooks, load_hooks, try_import
 
 IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
 """True while a child process imports its task's module.
@@ -82,16 +83,33 @@ def check_tasks(tasks: Iterable[AnyTask]) -> None:
             )
 
 
-def find_task(main: MainModule, module: str, qualname: str, name: str) -> AnyTask:
-    """Import the task's module and return the task.
+class FoundTask(NamedTuple):
+    """A task that a child process has imported, and the worker's hooks that it could not load."""
 
-    Import errors propagate, and a missing task raises DefinitionError.
+    task: AnyTask
+    missing_hooks: MissingHooks | None
+
+
+def find_task(main: MainModule, source: AppSource, module: str, qualname: str, name: str) -> FoundTask:
+    """Import a task and the worker's hooks.
+
+    Errors from the import of the task's own module propagate, and a missing task raises DefinitionError.
     """
     token = IMPORTING.set(True)
     try:
-        task_module = _rerun_main(main) if module == "__main__" else import_app_module(module)
+        task = _find_in_own_module(main, module, qualname, name) or _find_in_application(source, name)
+        if task is not None:
+            return FoundTask(task, load_hooks(task._hooks, source))
     finally:
         IMPORTING.reset(token)
+    raise DefinitionError(
+        f"task {name!r} was not found in module {module!r}, which a child process has imported to run it. Declare the task at "
+        "the top level of its module, so that it exists in every process that imports the module."
+    )
+
+
+def _find_in_own_module(main: MainModule, module: str, qualname: str, name: str) -> AnyTask | None:
+    task_module = _rerun_main(main) if module == "__main__" else import_app_module(module)
     target: Any = task_module
     for part in qualname.split("."):
         target = getattr(target, part, None)
@@ -100,14 +118,23 @@ def find_task(main: MainModule, module: str, qualname: str, name: str) -> AnyTas
     ):
         adapter.prepare_fork()
         target = adapter.get_app()
-    for value in (target, *vars(task_module).values()):
-        task = _task_in(value, name)
-        if task is not None:
+    return _first_task([target, *vars(task_module).values()], name)
+
+
+def _find_in_application(source: AppSource, name: str) -> AnyTask | None:
+    """Find a task that the application has made of another module's function, as in `app.task(reports.build)`."""
+    for module in source.modules:
+        if try_import(module):
+            continue
+        values: list[object] = [*vars(sys.modules[module]).values()]
+        # Check the type alone, because a proxy such as Flask's `request` raises for any attribute.
+        if task := _first_task([value for value in values if issubclass(type(value), App)], name):
             return task
-    raise DefinitionError(
-        f"task {name!r} was not found in module {module!r}, which a child process has imported to run it. Declare the task at "
-        "the top level of its module, so that it exists in every process that imports the module."
-    )
+    return None
+
+
+def _first_task(values: Iterable[Any], name: str) -> AnyTask | None:
+    return next((task for value in values if (task := _task_in(value, name)) is not None), None)
 
 
 def prepare_adapter(task: AnyTask) -> None:

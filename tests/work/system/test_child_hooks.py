@@ -1,0 +1,149 @@
+"""A job in a child process has the hooks of its worker. A job in a thread of the same worker is the control."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+CORE = """
+from contextvars import ContextVar
+from relet import App
+
+app = App("sqlite:///jobs.db")
+entered = ContextVar("entered", default=())
+"""
+TASKS = """
+import json
+from core import app, entered
+
+def record(name):
+    with open("seen", "a") as file:
+        print(json.dumps([name, entered.get()]), file=file)
+
+@app.task
+def in_thread():
+    record("thread")
+
+@app.task(executor="process", retry=1)
+def in_child():
+    record("child")
+"""
+ENQUEUE = "import tasks\njobs = [task.enqueue() for task in (tasks.in_thread, tasks.in_child, tasks.in_child)]\n"
+COUNT_IMPORT = "with open('imports', 'a') as file: file.write('x')\n"
+RUN_WORKER = ENQUEUE + "with tasks.app.worker():\n    [job.result('45s') for job in jobs]\n"
+ENTRY = "import tasks\nfrom core import app\n"
+
+
+def hook(name, decorator="app.around_run"):
+    return f"""
+from core import app, entered
+
+@{decorator}
+def {name}():
+    entered.set((*entered.get(), "{name}"))
+    yield
+"""
+
+
+class Project:
+    def __init__(self, folder):
+        self.folder = folder
+        self.env = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
+        self.write(core=CORE, tasks=TASKS)
+
+    def write(self, **modules):
+        for name, text in modules.items():
+            (self.folder / f"{name}.py").write_text(text)
+
+    def python(self, *words):
+        """Run Python, and return the warnings about hooks."""
+        command = [sys.executable, *words]
+        done = subprocess.run(command, cwd=self.folder, env=self.env, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return [line for line in (done.stdout + done.stderr).splitlines() if "without these hooks" in line]
+
+    def work(self):
+        self.python("-c", ENQUEUE)
+        return self.python("-m", "relet", "worker", "-A", "entry", "--burst")
+
+    def seen(self):
+        """Return the hooks that the job in a thread has entered, and those of the jobs in children."""
+        first, second, thread = sorted(map(json.loads, (self.folder / "seen").read_text().splitlines()))
+        assert first == second
+        return thread[1], first[1]
+
+    def imports(self):
+        return len((self.folder / "imports").read_text())
+
+
+@pytest.fixture
+def project(tmp_path):
+    return Project(tmp_path)
+
+
+@pytest.mark.parametrize("fork_children", ["false", "true"])
+def test_child_has_the_hooks_of_all_modules_in_the_workers_order(project, fork_children):
+    project.env["RELET_FORK_CHILDREN"] = fork_children
+    project.write(tasks=TASKS + hook("second"), entry=hook("first") + ENTRY + hook("third"))
+    assert project.work() == []
+    assert project.seen() == (["first", "second", "third"],) * 2
+
+
+def test_child_does_not_import_the_application_if_it_already_has_every_hook(project):
+    project.write(tasks=TASKS + hook("tenant"), entry=ENTRY + COUNT_IMPORT)
+    assert project.work() == []
+    assert (project.seen(), project.imports()) == ((["tenant"], ["tenant"]), 1)
+
+
+def test_failed_import_is_reported_once_and_the_other_hooks_are_loaded(project):
+    only_once = "open('port', 'x').close()\n"
+    project.write(entry=ENTRY + only_once + hook("lost") + "import hooks", hooks=hook("tenant"))
+    (warning,) = project.work()
+    assert "hooks: lost. The reason is that the import of entry fails there with FileExistsError" in warning
+    assert project.seen() == (["lost", "tenant"], ["tenant"])
+
+
+def test_module_that_fails_after_its_first_hook_does_not_register_that_twice(project):
+    project.write(entry=ENTRY + "import hooks", hooks=hook("tenant") + "open('port', 'x').close()" + hook("lost"))
+    project.work()
+    assert project.seen() == (["tenant", "lost"], ["tenant"])
+
+
+@pytest.mark.parametrize("command", [["script.py"], ["-c", "import script"]])
+def test_script_does_not_run_again_and_its_own_hooks_are_named(project, command):
+    own_hooks = hook("own") + hook("unrelated", "app.around_run('tasks.in_thread')")
+    script = "import hooks, logging\nlogging.basicConfig()\n" + COUNT_IMPORT + own_hooks + RUN_WORKER
+    project.write(hooks=hook("tenant"), script=script)
+    (warning,) = project.python(*command)
+    assert "hooks: own. " in warning
+    assert (project.seen(), project.imports()) == ((["tenant", "own", "unrelated"], ["tenant"]), 1)
+
+
+def test_child_finds_a_task_that_is_made_of_another_modules_function(project):
+    project.write(
+        library="def build():\n    open('built', 'x').close()",
+        entry=ENTRY + "import library\napp.task(library.build, name='build', executor='process')",
+    )
+    project.python("-m", "relet", "enqueue", "build", "-A", "entry")
+    project.work()
+    assert (project.folder / "built").exists()
+
+
+def test_child_has_the_hooks_from_the_imports_in_djangos_settings(project):
+    project.env["DJANGO_SETTINGS_MODULE"] = "settings"
+    project.write(
+        core=CORE.replace('app = App("sqlite:///jobs.db")', "from relet.contrib.django import app"),
+        hooks=hook("tenant"),
+        settings="""
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "relet.contrib.django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}}
+RELET = {"url": "sqlite:///jobs.db", "imports": ["tasks", "hooks"]}
+""",
+    )
+    project.python("-c", "import django\ndjango.setup()\n" + ENQUEUE)
+    assert project.python("-m", "django", "relet", "worker", "--burst") == []
+    assert project.seen() == (["tenant"], ["tenant"])
