@@ -30,6 +30,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.seats_at_risk,
     queues.stalled_queues,
     waits.late_behind_limits,
+    waits.outgrown_limits,
     queues.closed_queues,
     queues.failing_queues,
     queues.open_breakers,

@@ -1,6 +1,7 @@
 """Detect jobs that wait too long: beyond their queue's `max_wait`, or for an hour while others start.
 
 A `max_wait` covers the wait for a worker and the wait for a shared limit. The hour applies to queues without one.
+In those, a wait for a limit is reported only if its backlog keeps growing.
 """
 
 from __future__ import annotations
@@ -12,6 +13,16 @@ from shlex import quote
 from msgspec.structs import replace
 
 from relet.formats.duration import format_us
+from relet.operations.problems.growth import (
+    FILL_US,
+    GROWING_US,
+    Period,
+    left_ready_since,
+    outgrows_limit,
+    outgrows_queue_limit,
+    ready_jobs_grow,
+    whole_hours_since,
+)
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.runs import tasks_of
 from relet.operations.problems.snapshot import Snapshot, max_wait_us_of
@@ -21,10 +32,14 @@ from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.rules.limits.limits import parse_rates
 from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.run_stats import DurationHistogram
+from relet.rules.webhooks import webhook
 from relet.runtime.clock import DAY, HOUR, MINUTE, MS
-from relet.store.port.problems import LateTask, Throughput
+from relet.store.port.problems import LateTask, LimitBacklog, Throughput
 
 LATE_US = HOUR
+FLOOD_FACTOR = 10
+"""How many times as many jobs another queue must have at a limit, before a task is advised to overtake them."""
+MAX_LIMITS_CHECKED = 20
 
 
 # ── Queues with a `max_wait` ──
@@ -60,7 +75,7 @@ def _what_holds_ready_jobs(snapshot: Snapshot, queue: QueueInfo, task: str, bega
     workers = {worker.name for worker in snapshot.claiming if worker.serves(name)}
     busy = [run for run in snapshot.runs if run.worker in workers]
     if task and any(run.task != task for run in busy):
-        advice += f"; or give {task} a higher priority or its own workers"
+        advice += f"; or give {task} its own queue and workers"
     return f" while the workers run {tasks_of(busy)}" if busy else "", advice
 
 
@@ -80,35 +95,48 @@ def late_behind_limits(snapshot: Snapshot) -> Problems:
 
 
 def _behind_limit(snapshot: Snapshot, queue: QueueInfo, held: HeldJobs, late_at: int) -> Problem:
-    name = held.name
-    sharing = [
-        other.name
-        for other in snapshot.queues
-        if any((one.cause, one.name) == (held.cause, name) for one in other.held)
-    ]
+    sharing = _held_by_queue(snapshot, held)
     what = _describe(snapshot, queue, held.task, to_epoch_us(held.since), f" behind {held.held_by}", held.jobs)
-    advice = f"raise the limit if that is safe, or give {held.task} a higher priority than the limit's other tasks"
-    if held.paused:
-        advice = "find out why the limit is paused"
-    elif paused := next(
-        (one.name for one in snapshot.queues if one.name in sharing and one.paused_at and one.ready), None
-    ):
-        advice = (
-            f"ready jobs of the paused queue {paused} keep their places in the limit, so resume it or raise the limit"
-        )
-    causes = (
-        Kind.NO_WORKER,
-        Kind.QUEUE_PAUSED.key(queue.name),
-        Kind.LIMIT_UNDECLARED.key(name),
-        Kind.LIMIT_PAUSED.key(name),
-        Kind.JOBS_BLOCKED.key(f"limits/{name}"),
-        # A ready job keeps its place in the limit until it has run.
-        *map(Kind.QUEUE_UNSERVED.key, sharing),
-    )
     if other := next((other for other in sharing if other != queue.name), None):
         what += f"; jobs of queue {other} wait for that limit too"
-    advice += f"; see: relet limits show {quote(name)}"
-    return replace(_backlog(queue, what, advice, late_at, causes), harmed_jobs=held.jobs)
+    # The oldest job usually belongs to the flood, and a higher priority for it would delay the urgent jobs.
+    remedy = f"raise the limit if that is safe; if {held.task} may wait, give it a queue with a longer max_wait"
+    flood = max(sharing.values(), key=lambda one: one.jobs)
+    if flood.task != held.task and flood.jobs >= FLOOD_FACTOR * held.jobs:
+        remedy = f"raise the limit if that is safe, or give {held.task} a higher priority than {flood.task}"
+    advice = _limit_advice(snapshot, held, remedy)
+    return replace(_backlog(queue, what, advice, late_at, _limit_causes(snapshot, queue, held)), harmed_jobs=held.jobs)
+
+
+def _held_by_queue(snapshot: Snapshot, held: HeldJobs) -> dict[str, HeldJobs]:
+    """Return the jobs of each queue that wait for the same limit as `held`."""
+    cause = (held.cause, held.name)
+    return {queue.name: one for queue in snapshot.queues for one in queue.held if (one.cause, one.name) == cause}
+
+
+def _limit_advice(snapshot: Snapshot, held: HeldJobs, remedy: str) -> str:
+    """Return the advice for jobs that wait for a limit, which is `remedy` unless a pause explains their wait."""
+    sharing = _held_by_queue(snapshot, held)
+    paused = next((one.name for one in snapshot.queues if one.name in sharing and one.paused_at and one.ready), None)
+    if held.paused:
+        remedy = "find out why the limit is paused"
+    elif paused:
+        remedy = (
+            f"ready jobs of the paused queue {paused} keep their places in the limit, so resume it or raise the limit"
+        )
+    return f"{remedy}; see: relet limits show {quote(held.name)}"
+
+
+def _limit_causes(snapshot: Snapshot, queue: QueueInfo, held: HeldJobs) -> tuple[str, ...]:
+    return (
+        Kind.NO_WORKER,
+        Kind.QUEUE_PAUSED.key(queue.name),
+        Kind.LIMIT_UNDECLARED.key(held.name),
+        Kind.LIMIT_PAUSED.key(held.name),
+        Kind.JOBS_BLOCKED.key(f"limits/{held.name}"),
+        # A ready job keeps its place in the limit until it has run.
+        *map(Kind.QUEUE_UNSERVED.key, _held_by_queue(snapshot, held)),
+    )
 
 
 def _late_since(snapshot: Snapshot, queue: QueueInfo, waiting_at: int, limit: str = "") -> int | None:
@@ -145,18 +173,8 @@ def _backlog(queue: QueueInfo, what: str, advice: str, late_at: int, causes: Seq
 # ── Queues without a `max_wait` ──
 
 
-FILL_US = 30 * MINUTE
-"""The first part of a backlog's life, in which growth is ignored, because a backfill takes time to enqueue.
-
-Each job that has left the backlog since then had waited at least this long. The statistics count such runs separately,
-which tells them from the urgent jobs that have only passed through the queue.
-"""
 SHRINKING_RATIO = 1.05
 """How many jobs must leave for each that arrives, so that a steady backlog does not count as shrinking by chance."""
-GROWING_RATIO = 1.2
-"""How many jobs must arrive for each that leaves, so that a steady backlog does not count as growing by chance."""
-CRITICAL_US = 2 * HOUR
-"""How long jobs must have waited before a growing backlog is critical."""
 SLOWDOWN_FACTOR = 2
 """An alert mentions the run time if it has risen by this factor."""
 BASELINE_US = 7 * DAY
@@ -169,7 +187,8 @@ FULL_USE = 0.8
 def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: Collection[str]) -> Problems:
     """Warn of jobs that have waited for an hour, if their backlog does not shrink or no job of their task starts.
 
-    This is critical once the backlog has kept growing for hours.
+    This is critical once the backlog has kept growing for hours. If the queue uses its limit in full, only that growth
+    is reported, and as a warning.
 
     `ready_at` is when the queue's oldest job became ready. The `unrunnable` tasks have a problem of their own.
     """
@@ -184,7 +203,8 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
         return
     since_at = max(now - LATE_US, began_at + FILL_US + MINUTE) // MINUTE * MINUTE
     throughput = insights.throughput(name, since_at, MINUTE)
-    if uses_its_limit(snapshot, queue, throughput, now - since_at):
+    is_limited = uses_its_limit(snapshot, queue, throughput, now - since_at)
+    if is_limited and now - began_at < GROWING_US:
         return
     late = [
         one
@@ -193,10 +213,13 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     ]
     if not late:
         return
+    if is_limited:
+        yield from _outgrown_queue_limit(snapshot, queue, late, max(began_at, late[0].ready_at))
+        return
     advice = f"start more workers: {snapshot.advice.worker_for(name)}"
     if first := _first_starved(snapshot, name, late):
         because = f"none of them has started in the last {format_us(LATE_US)}"
-        advice = f"give the task a higher priority or its own queue, or {advice}"
+        advice = f"give the task its own queue, or {advice}"
     elif not _is_shrinking(snapshot, name, late, throughput, since_at) or _has_grown(snapshot, name, late, began_at):
         first = late[0]
         because = f"the backlog is not shrinking ({snapshot.jobs_wait(queue.ready)})"
@@ -210,6 +233,63 @@ def late_work(snapshot: Snapshot, queue: QueueInfo, ready_at: int, unrunnable: C
     page = page_of("queues", name)
     problem = Problem(Kind.BACKLOG, name, severity, what, advice, first.ready_at, page, queue=name, advisory=True)
     yield with_slowdown(snapshot, problem, began_at)
+
+
+def _outgrown_queue_limit(snapshot: Snapshot, queue: QueueInfo, late: Sequence[LateTask], began_at: int) -> Problems:
+    ranks = {one.rank for one in late}
+    if snapshot.now - began_at >= GROWING_US and outgrows_queue_limit(snapshot, queue, ranks, began_at):
+        holder = f"the queue's limit of {queue.limit}"
+        advice = f"enqueue fewer jobs, or raise the limit if that is safe: relet queues limit {quote(queue.name)}"
+        yield _outgrown(snapshot, queue, late[0].task, late[0].ready_at, holder, queue.ready, advice)
+
+
+def outgrown_limits(snapshot: Snapshot) -> Problems:
+    """Warn of each queue without a `max_wait` whose jobs have waited for hours in a growing backlog at a `Limit`.
+
+    All queues at the limit are judged together, so that one's shrinking backfill raises no warning for the others.
+    """
+    insights = snapshot.store.insights
+    late = [
+        (queue, held)
+        for queue in snapshot.queues
+        if not (queue.max_wait or queue.paused_at)
+        for held in queue.held
+        if held.cause in ("shared_limit", "keyed_limit") and not held.paused and held.task != webhook.TASK
+        if snapshot.now - to_epoch_us(held.since) >= GROWING_US
+    ]
+    grows: dict[LimitBacklog, bool] = {}
+    for queue, held in sorted(late, key=lambda pair: pair[1].since)[:MAX_LIMITS_CHECKED]:
+        resumed_at = max(insights.queue_resumed_at(queue.name), insights.limit_resumes_at(held.name, FILL_US))
+        began_at = max(to_epoch_us(held.since), resumed_at)
+        if snapshot.now - began_at < GROWING_US:
+            continue
+        backlog = LimitBacklog(held.name, held.cause == "keyed_limit", tuple(_held_by_queue(snapshot, held)))
+        if backlog not in grows:
+            grows[backlog] = outgrows_limit(snapshot, backlog, began_at)
+        if grows[backlog]:
+            yield _outgrown_limit(snapshot, queue, held)
+
+
+def _outgrown_limit(snapshot: Snapshot, queue: QueueInfo, held: HeldJobs) -> Problem:
+    remedy = "enqueue fewer jobs, or raise the limit if that is safe"
+    if queue.oldest_ready_at and not snapshot.is_recent(to_epoch_us(queue.oldest_ready_at)):
+        remedy = f"ready jobs keep their places in the limit, so find out why they wait: relet why {quote(queue.name)}"
+    advice = _limit_advice(snapshot, held, remedy)
+    problem = _outgrown(snapshot, queue, held.task, to_epoch_us(held.since), held.held_by, held.jobs, advice)
+    breakers = map(Kind.BREAKER_OPEN.key, (queue_breaker(queue.name), task_breaker(held.task)))
+    # With the queue alone as its subject, this could take the place of a problem with the queue's ready jobs.
+    subject = f"{queue.name}/{held.name}"
+    return replace(problem, subject=subject, causes=(*_limit_causes(snapshot, queue, held), *breakers))
+
+
+def _outgrown(
+    snapshot: Snapshot, queue: QueueInfo, task: str, waiting_at: int, holder: str, jobs: int, advice: str
+) -> Problem:
+    what = (
+        f"jobs of {task} have waited in queue {queue.name} for {format_us(snapshot.now - waiting_at)} behind {holder}, "
+        f"and the backlog keeps growing ({snapshot.jobs_wait(jobs)})"
+    )
+    return replace(_backlog(queue, what, advice, waiting_at, ()), severity="warning", advisory=True, harmed_jobs=jobs)
 
 
 def with_slowdown(snapshot: Snapshot, backlog: Problem, began_at: int) -> Problem:
@@ -269,7 +349,7 @@ def _first_starved(snapshot: Snapshot, queue: str, late: Sequence[LateTask]) -> 
 
 def _has_grown(snapshot: Snapshot, queue: str, late: Sequence[LateTask], began_at: int) -> bool:
     """Return whether a backlog has grown over its whole life, or the last day, as it can while it shrinks between batches."""
-    if (since_at := _whole_hours_since(snapshot, began_at)) is None:
+    if (since_at := whole_hours_since(snapshot.now, began_at)) is None:
         return False
     return not _is_shrinking(snapshot, queue, late, snapshot.store.insights.throughput(queue, since_at, HOUR), since_at)
 
@@ -277,46 +357,24 @@ def _has_grown(snapshot: Snapshot, queue: str, late: Sequence[LateTask], began_a
 def _keeps_growing(
     snapshot: Snapshot, queue: str, late: Sequence[LateTask], last_hour: Throughput, since_at: int, began_at: int
 ) -> bool:
-    """Return whether jobs have waited for hours, and the backlog has clearly grown both in the last hour and before.
-
-    One more batch on top of a backlog that was shrinking is therefore not enough.
-    """
-    first_at = _whole_hours_since(snapshot, began_at)
-    if first_at is None or snapshot.now - max(began_at, late[0].ready_at) < CRITICAL_US:
+    """Return whether jobs have waited for hours, and their backlog has grown both in the last hour and before."""
+    first_at = whole_hours_since(snapshot.now, began_at)
+    if first_at is None or snapshot.now - max(began_at, late[0].ready_at) < GROWING_US:
         return False
     insights = snapshot.store.insights
     ranks = {one.rank for one in late}
-    left_lately = _left_since(snapshot, queue, last_hour, since_at)
-    left_before = _left_since(snapshot, queue, insights.throughput(queue, first_at, HOUR), first_at) - left_lately
-    lately, in_all = (_arrivals_since(snapshot, queue, ranks, at) for at in (since_at, first_at))
-    return lately > GROWING_RATIO * left_lately and in_all - lately > GROWING_RATIO * max(0, left_before)
-
-
-def _arrivals_since(snapshot: Snapshot, queue: str, ranks: Collection[int], since_at: int) -> float:
-    """Estimate the arrivals. The cap rises only as far as needed, because a higher one takes a thinner sample."""
-    cap = 1_000
-    while (arrivals := snapshot.store.insights.estimate_arrivals(queue, ranks, since_at, cap)) >= cap:
-        cap *= 10
-    return arrivals
-
-
-def _whole_hours_since(snapshot: Snapshot, began_at: int) -> int | None:
-    """Return the first whole hour after a backlog had filled, at most a day ago, or None if that is in the last hour."""
-    since_at = ceil(max(snapshot.now - DAY, began_at + FILL_US + MINUTE) / HOUR) * HOUR
-    return since_at if since_at < snapshot.now - LATE_US else None
+    left_lately = left_ready_since(snapshot, queue, last_hour, since_at)
+    left_before = left_ready_since(snapshot, queue, insights.throughput(queue, first_at, HOUR), first_at) - left_lately
+    lately = Period(since_at, snapshot.now, left_lately)
+    return ready_jobs_grow(snapshot, queue, ranks, lately, Period(first_at, since_at, max(0, left_before)))
 
 
 def _is_shrinking(
     snapshot: Snapshot, queue: str, late: Sequence[LateTask], throughput: Throughput, since_at: int
 ) -> bool:
     """Return whether more jobs have left the late priorities of a queue since a time than have joined them."""
-    left = _left_since(snapshot, queue, throughput, since_at)
+    left = left_ready_since(snapshot, queue, throughput, since_at)
     if left <= 0:
         return False
     enough = ceil(left / SHRINKING_RATIO)
     return snapshot.store.insights.estimate_arrivals(queue, {one.rank for one in late}, since_at, enough) < enough
-
-
-def _left_since(snapshot: Snapshot, queue: str, throughput: Throughput, since_at: int) -> int:
-    running = [run for run in snapshot.runs if run.queue == queue and run.task not in snapshot.endless_tasks]
-    return max(0, throughput.ended - throughput.prompt + sum(run.ready_at < since_at for run in running))

@@ -108,6 +108,14 @@ class LateTask(NamedTuple):
     """When the oldest of the examined jobs became ready."""
 
 
+class LimitBacklog(NamedTuple):
+    """Identifies the jobs of some queues that wait for one `Limit`."""
+
+    limit: str
+    has_keys: bool
+    queues: tuple[str, ...]
+
+
 class Throughput(NamedTuple):
     """The runs of a queue that have ended in some period, and its jobs that were cancelled."""
 

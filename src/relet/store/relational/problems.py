@@ -22,6 +22,7 @@ from relet.store.port.problems import (
     BlockedKey,
     FailedJob,
     LateTask,
+    LimitBacklog,
     ProblemFacts,
     RunningJob,
     StuckJobs,
@@ -204,6 +205,42 @@ class ProblemReading(StoreMethods):
         """Sum up a queue's runs since a time, which must be a multiple of `step_us`. That is a minute or an hour."""
         return Throughput(*self._read_rows("problem_throughput", queue=queue, since_at=since_at, step_us=step_us)[0])
 
+    def count_runs(self, tasks: Collection[tuple[str, str]], since_at: int, step_us: int) -> int:
+        """Count what `throughput` counts as ended, but only for these pairs of a queue and a task."""
+        with self._db.read() as tx:
+            return sum(
+                tx.all("problem_task_runs", queue=queue, task=task, since_at=since_at, step_us=step_us)[0][0]
+                for queue, task in tasks
+            )
+
+    def late_held_tasks(self, backlog: LimitBacklog, until_at: int) -> dict[tuple[str, str], bytes]:
+        """Return the queues and tasks of the jobs that have waited for a limit since `until_at` or longer.
+
+        Each comes with the lowest id of its jobs. Only the first and the last of these jobs in each queue are examined.
+        """
+        first_ids: dict[tuple[str, str], bytes] = {}
+        with self._db.read() as tx:
+            for queue in backlog.queues:
+                rows = tx.all(
+                    "held_late_ends", queue=queue, cause=_cause_of(backlog), until_at=until_at, limit=LANE_SAMPLE
+                )
+                for task, job_id in rows:
+                    first_ids[queue, task] = min(job_id, first_ids.get((queue, task), job_id))
+        return first_ids
+
+    def count_held(self, backlog: LimitBacklog, since_at: int, until_at: int, cap: int) -> int:
+        """Count up to `cap` of the jobs that wait for a limit, and began to wait from `since_at` to before `until_at`."""
+        wanted = {"cause": _cause_of(backlog), "since_at": since_at, "until_at": until_at}
+        total = 0
+        with self._db.read() as tx:
+            for queue in backlog.queues:
+                total += tx.all("held_arrivals", **wanted, queue=queue, cap=cap - total)[0][0]
+        return total
+
+    def count_waiting_keys(self, limit: str, cap: int) -> int:
+        """Count up to `cap` of a limit's keys that have waiting jobs. A limit without keys counts as one key."""
+        return self._read_rows("held_keys", rule=limit, cap=cap)[0][0]
+
     def unreleased_jobs(self, cap: int) -> dict[str, int]:
         """Return, by queue, since when jobs have been due without a worker having made them ready."""
         return {row[0]: row[1] for row in self._read_rows("problem_unreleased_jobs", cap=cap)}
@@ -215,6 +252,11 @@ class ProblemReading(StoreMethods):
         return {
             name.removeprefix(QUEUE) for name, row in rows.items() if name.startswith(QUEUE) and row.standing.failing
         }
+
+
+def _cause_of(backlog: LimitBacklog) -> str:
+    """Return the value that the SQL macro `held_cause` has for the jobs of a backlog."""
+    return ("k" if backlog.has_keys else "s") + backlog.limit
 
 
 def _last_hour(now: int) -> int:

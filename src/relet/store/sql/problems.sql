@@ -358,6 +358,15 @@ from period p
 lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue
 where f.step_us > 0;
 
+-- name: problem_task_runs
+-- Return the first sum of `problem_throughput` for one task.
+with recursive period(at) as (
+    select cast(:since_at as bigint) union all select at + :step_us from period where at + :step_us <= (select relet.now_us()))
+select cast(coalesce(sum(f.succeeded + f.failed + f.dead + f.cancelled + f.snoozed + f.released), 0) as bigint)
+from period p
+lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue and f.task = :task
+where f.step_us > 0;
+
 -- name: problem_drains
 -- Return the queues of each worker that is draining or stopping, and since when it does.
 select s.queues, s.verb_at from relet.session s where s.ended_at is null and s.verb_at is not null;
