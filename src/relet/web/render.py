@@ -242,7 +242,13 @@ class TableSorter:
         self._reverse = False
 
     def th(
-        self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False, age: bool = False
+        self,
+        label: str,
+        *path: str | int | Mapping[str, Any],
+        kind: str = "",
+        numeric: bool = False,
+        age: bool = False,
+        name: str = "",
     ) -> Markup:
         """Return a clickable table heading that sorts the rows by one value of each row.
 
@@ -251,8 +257,9 @@ class TableSorter:
         - `kind` is the heading's CSS class. A right-aligned column ("r") sorts in descending order on the first click.
         - `numeric` compares amounts that are stored as text by their numeric value.
         - `age` is for a timestamp that is displayed as an age. The earliest time then counts as the largest.
+        - `name` identifies the column in the address. By default, it comes from the label.
         """
-        name = "".join(letter for letter in label.lower() if letter.isalnum())
+        name = name or "".join(letter for letter in label.lower() if letter.isalnum())
         descending = kind == "r"
         state = ""
         if name == self._heading:

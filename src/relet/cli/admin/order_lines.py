@@ -60,7 +60,9 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
         Column("enqueued", lambda line: ago(line.head.created_at, now), optional=True),
         Column("waiting", lambda line: f"{line.waiting:,}", right=True),
     ]
-    out.records("lines", page.lines, columns, "no line is blocked" if args.blocked else "there are no lines")
+    out.records(
+        "lines", page.lines, columns, "no line is blocked by a dead job" if args.blocked else "there are no lines"
+    )
     if page.next is not None:
         out.info(f"there may be more: --after {quote(page.next)}")
 

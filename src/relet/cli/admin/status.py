@@ -58,7 +58,7 @@ def lines(report: Status, out: Output) -> Iterator[str]:
     yield from _held_table(report, out)
     yield from out.table_below(report.workers, workers.columns(now))
     yield from out.table_below(report.breakers, breakers.columns(now))
-    yield "" if report.problems else "nothing needs attention"
+    yield "" if any(problem.severity != "info" for problem in report.problems) else "nothing needs attention"
     for problem in report.problems:
         severity = out.style.paint(f"{problem.severity:<8}", _COLOURS[problem.severity])
         since = out.style.dim(f" (for {ago(min(problem.since, report.now), now)})") if problem.since else ""

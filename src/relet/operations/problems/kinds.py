@@ -90,10 +90,12 @@ class Problem(msgspec.Struct, frozen=True):
     fix: tuple[str, dict[str, str]] | None = None
     """The action that would fix the problem, as its name and its input. The dashboard offers it as a button."""
     queue: str = ""
-    """The name of the queue in which this problem keeps ready jobs from starting, if any.
+    """The name of the queue in which this problem keeps due jobs from starting, if any.
 
     It is left empty for a queue that is simply paused or has no worker.
     """
+    order_key: str = ""
+    """The order key whose jobs this problem holds up, if any."""
     quiet: bool = False
     """Whether the problem is only listed. It raises no alert by itself, because it has done no harm so far."""
     advisory: bool = False

@@ -132,9 +132,9 @@ def _waiting(snapshot: Snapshot, blocked: BlockedKey, task: str, held_at: int) -
     what = f"jobs wait for {noun} {name}, and none has started for {format_us(snapshot.now - since_at)}"
     subject = f"{section}/{blocked.limit or task}"
     advice = f"relet {section} show {quote(name)}"
-    return Problem(
-        Kind.JOBS_BLOCKED, subject, "critical", what, advice, since_at, page_of(section, name), (Kind.NO_WORKER,)
-    )
+    page = page_of(section, name)
+    problem = Problem(Kind.JOBS_BLOCKED, subject, "critical", what, advice, since_at, page, (Kind.NO_WORKER,))
+    return problem if blocked.limit else replace(problem, order_key=blocked.key)
 
 
 # ── Jobs that cannot write ──

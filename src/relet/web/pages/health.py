@@ -8,7 +8,7 @@ from __future__ import annotations
 from relet.operations.doctor.health import health_of
 from relet.operations.health import findings
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.problems import load_problems, load_snapshot
+from relet.web.pages.problems import delayed_queues, load_problems, load_snapshot
 from relet.web.pages.queues import slots_for
 
 LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succeeded"}
@@ -28,6 +28,7 @@ def load_page(request: PageRequest) -> PageData:
         "problems": load_problems(request) if request.may("status.show") or request.may("health.doctor") else None,
         "unserved": {queue.name for queue in queues if queue.ready and not slots_for(snapshot.workers, queue.name)},
         "paused": {queue.name for queue in queues if queue.state == "paused"},
+        "delayed": delayed_queues(request),
         "uptime": request.read("health.uptime") if request.may("health.uptime") else None,
         "findings": worst_first,
         "level_colours": LEVELS,

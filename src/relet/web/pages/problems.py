@@ -94,7 +94,7 @@ def load_silence_page(request: PageRequest) -> PageData:
 
 
 def delayed_queues(request: PageRequest) -> set[str]:
-    """Return the queues whose ready jobs are not starting, although the queue is not paused.
+    """Return the queues whose jobs are late or do not start, although the queue is not paused.
 
     If the store cannot be read, the result is empty. The page's list of problems shows that error.
     """

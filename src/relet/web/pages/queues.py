@@ -17,8 +17,8 @@ from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
 from relet.web.pages.job_notes import job_notes
-from relet.web.pages.page import Page, PageData, PageRequest, range_of
-from relet.web.pages.problems import problems_panel
+from relet.web.pages.page import PANEL_TIMEOUT_US, Page, PageData, PageRequest, range_of
+from relet.web.pages.problems import delayed_queues, load_queues, problems_panel
 from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.stats import run_charts
 
@@ -36,9 +36,13 @@ class HourStats(NamedTuple):
 
 def load_page(request: PageRequest) -> PageData:
     """Load the table of all queues."""
-    return queue_table(
-        request, [QueueInfo.of(row) for row in request.call.store.insights.queues(CAP)], _workers(request)
-    )
+    return {**queue_table(request, request.cached(load_queues), _workers(request)), "delayed": _delayed(request)}
+
+
+def _delayed(request: PageRequest) -> set[str]:
+    """Return the delayed queues within the time limit of a panel, so that slow checks cannot hold up the page."""
+    with request.call.store.insights.time_limit(PANEL_TIMEOUT_US):
+        return delayed_queues(request)
 
 
 def queue_table(request: PageRequest, queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo]) -> PageData:
@@ -78,6 +82,8 @@ def load_detail_page(request: PageRequest) -> PageData:
     workers = _workers(request)
     return {
         "queue": QueueInfo.of(request.call.store.insights.queue(name, CAP)),
+        "failing": request.call.store.insights.failing_queues(),
+        "delayed": _delayed(request),
         "period": range_of(request).name,
         "queue_query": str(PageQuery.of({"queue": name})),
         "slots": {name: slots_for(workers, name)},

@@ -88,7 +88,12 @@ def wait_kpi(minutes: Sequence[RunCounters]) -> Kpi:
     note = "no job started recently" if median is None else f"median {estimate(median)}"
     sparkline = spark([minute.wait.quantile(0.95) or 0 for minute in minutes])
     return Kpi(
-        "Wait time, p95", NO_VALUE if p95 is None else estimate(p95), note, "/tasks?range=1h", "ready", sparkline
+        "Wait for a worker, p95",
+        NO_VALUE if p95 is None else estimate(p95),
+        note,
+        "/tasks?range=1h",
+        "ready",
+        sparkline,
     )
 
 
@@ -122,7 +127,7 @@ def run_charts(store: Store, period: Range, *, queue: str = "", task: str = "", 
             "{:,.10g}".format,
         ),
         chart(
-            "Run time" if durations else "Wait time",
+            "Run time" if durations else "Wait for a worker",
             starts,
             quantiles,
             partial(ticks_with_spacing, spacings=DURATION_TICK_SPACINGS_US),
