@@ -94,6 +94,10 @@ def http() -> str:
         - `POST /new-job`, with `task` and the task's arguments, and `GET /jobs/{id}`
         - `POST /distributed/recover-orphans`
         - `GET`, `PATCH` and `DELETE /api/admin/dead-letter-queue`
+
+        In `/distributed/stats` and `/api/admin/workers/health`, each queue's `held` counts the jobs that are
+        [held back](../how-to/queues.md#see-what-holds-jobs-back). Some of them may also count as ready or scheduled. In
+        the second route, `waiting` counts only ready jobs, and a wait for a limit does not change `healthy`.
         """,
     )
 

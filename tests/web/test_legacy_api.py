@@ -86,7 +86,7 @@ def test_health_response_has_legacy_format(app: App, open_site: TestClient):
     found = open_site.get("/api/admin/workers/health").json()
     assert list(found) == ["success", "overall", "workers", "summary", "timestamp"]
     (queue,) = found["workers"]
-    assert list(queue) == ["name", "healthy", "waiting", "active", "completed", "failed", "failureRate"]
+    assert list(queue) == ["name", "healthy", "waiting", "active", "completed", "failed", "failureRate", "held"]
     assert (queue["name"], queue["waiting"], queue["active"]) == ("email", 1, 0)
     assert list(found["summary"]) == ["totalActive", "totalCompleted", "totalFailed", "allHealthy"]
 

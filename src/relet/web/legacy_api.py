@@ -29,6 +29,7 @@ from relet.operations.visitor import Visitor
 from relet.records.dead import DeadJob
 from relet.records.health import Health
 from relet.records.jobs import JobInfo
+from relet.records.queues import QueueInfo
 from relet.records.record import to_output
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
@@ -105,7 +106,8 @@ class LegacyApi:
         await self._authorize(request, "status.show")
         rules = self._pool.app.settings.health_rules
         health = await self._pool.run_shared(health_of, lambda store: health_of(store, rules))
-        return JSONResponse({**_health_json(health), "timestamp": self._now()})
+        held = await self._pool.run_shared(_held_by_queue, _held_by_queue)
+        return JSONResponse({**_health_json(health, held), "timestamp": self._now()})
 
     # ── Dead letters ──
     async def dead_letters(self, request: Request) -> Response:
@@ -242,6 +244,10 @@ def _worker_sessions(store: Store) -> list[SessionRow]:
     return [row for row in store.insights.sessions() if not row.sends_only]
 
 
+def _held_by_queue(store: Store) -> dict[str, int]:
+    return {row.name: QueueInfo.of(row).held_jobs for row in store.insights.queues()}
+
+
 # ── Legacy JSON formats ──
 def _worker_json(row: SessionRow) -> dict[str, Any]:
     fields = to_output(WorkerInfo.of(row))
@@ -274,6 +280,7 @@ def _distributed_stats_json(store: Store) -> dict[str, Any]:
         "jobs": status.counts,
         "queues": {
             queue.name: {name: getattr(queue, name) for name in ("ready", "running", "scheduled", "dead", "state")}
+            | {"held": queue.held_jobs}
             for queue in status.queues
         },
         "workers": {"total": len(workers), "active": len(active), "stale": len(workers) - len(active)},
@@ -283,7 +290,7 @@ def _distributed_stats_json(store: Store) -> dict[str, Any]:
     }
 
 
-def _health_json(health: Health) -> dict[str, Any]:
+def _health_json(health: Health, held: Mapping[str, int]) -> dict[str, Any]:
     workers = [
         {
             "name": queue.name,
@@ -293,6 +300,7 @@ def _health_json(health: Health) -> dict[str, Any]:
             "completed": queue.total_succeeded,
             "failed": queue.total_dead,
             "failureRate": _failure_percent(queue.total_dead, queue.total_succeeded),
+            "held": held.get(queue.name, 0),
         }
         for queue in health.queues
     ]
