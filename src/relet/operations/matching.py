@@ -30,7 +30,7 @@ from relet.formats.redact import redact, redact_json, redact_value
 from relet.job.job import options_of
 from relet.job.outcome import Ended
 from relet.job.state import State
-from relet.job.steps import UNDO_SUFFIX
+from relet.job.steps import UNDO_SUFFIX, StepKind
 from relet.operations.operation import Name, TaskFilter
 from relet.records.formatting import parse_past_time
 from relet.records.record import compact, decode_object
@@ -140,6 +140,8 @@ class JobQuery(TaskFilter):
     """Match jobs that were enqueued with this unique key, such as `order:7`, including finished ones."""
     tags: Annotated[list[SearchText], msgspec.Meta(max_length=10)] | None = None
     """Match jobs by their tags, each written as `name=value`, or as `name` for any value."""
+    retrying: bool | None = None
+    """If true, match jobs that are scheduled for a retry, also of a flow's step. If false, match all other jobs."""
 
     def __init_subclass__(cls) -> None:
         """Refuse an input that has a field named like a filter. Its one value would serve as both."""
@@ -200,7 +202,7 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     return Matcher(
         wanted,
         [
-            *_state_predicates(query),
+            *_state_predicates(store, query),
             *_time_predicates(store, query, now),
             *_content_predicates(store, query),
             *_search_predicates(store, query.search),
@@ -287,11 +289,21 @@ def _earlier_attempts(store: Callable[[], Store], row: JobRow) -> list[AttemptRo
     return store().insights.attempts(row.id) if row.epoch > (row.started_at is not None) else []
 
 
-def _state_predicates(query: JobQuery) -> Iterator[RowPredicate]:
+def _state_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator[RowPredicate]:
     if query.failed is not None:
         yield lambda row: (row.attempt > 0 or row.state is State.DEAD) == query.failed
     if query.pending is not None:
         yield lambda row: (row.state in PENDING_STATES) == query.pending
+    if query.retrying is not None:
+        yield lambda row: _waits_for_retry(store, row) == query.retrying
+
+
+def _waits_for_retry(store: Callable[[], Store], row: JobRow) -> bool:
+    if row.state is not State.SCHEDULED or not row.epoch:
+        return False
+    # A flow that has recovered from a failed attempt may now sleep, or wait for an event or a child job.
+    steps = store().insights.open_steps([row.id])[row.id]
+    return any(step.kind is StepKind.STEP for step in steps) if steps else row.attempt > 0
 
 
 def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator[RowPredicate]:
@@ -328,6 +340,8 @@ def filters_by_argument(query: JobQuery) -> bool:
 def possible_states(query: JobQuery) -> list[State]:
     """Return the states in which a job may match a valid query, so that a scan can skip the other states."""
     states = [state for state in (PENDING_STATES if query.pending else State) if query.state in (None, state)]
+    if query.retrying:
+        states = [state for state in states if state is State.SCHEDULED]
     if query.worker:  # Reading the tables of these states is much cheaper than looking up each job in them.
         states = [state for state in states if state not in PENDING_STATES]
     if query.error:  # A job that has succeeded has no last error.

@@ -80,6 +80,8 @@ class JobConditions(TypedDict, total=False):
     """Select jobs with an attempt that failed at this moment or later. A duration counts back from now."""
     pending: bool
     """Select jobs that have not started yet: waiting, scheduled or ready."""
+    retrying: bool
+    """True selects jobs that are scheduled for a retry, also of a flow's step, and False selects all other jobs."""
     search: str
     """A search as in the dashboard, such as "acme timeout -queue:mail"."""
 

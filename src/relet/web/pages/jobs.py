@@ -50,7 +50,7 @@ class Chip(TypedDict):
     """A button that filters the job list by state."""
 
     state: str
-    """The state's name, or empty for all states."""
+    """The state's name, "retrying" for the jobs that wait for a retry, or empty for all states."""
     count: int | None
     """The number of jobs in this state, or None if it is not known for the current search."""
     note: str
@@ -170,16 +170,23 @@ def _load_state_chips(request: PageRequest) -> PageData:
 def _chips(request: PageRequest, search: PageQuery) -> list[Chip]:
     """Return a filter button for each state, with a count if it is available without scanning the jobs."""
     counts: dict[State, int] = {}
+    chosen = "retrying" if search.fields.get("retrying") == "true" else search.fields.get("state", "")
     search = search.with_field("resolved", None)
+    if chosen == "retrying":
+        search = search.with_field("retrying", None)
     insights = request.call.store.insights
     if not str(search.with_field("state", None)):
         counts = insights.counts(CAP) | {State.DEAD: request.cached(count_unresolved)}
         if 0 < (waiting := counts.get(State.WAITING, 0)) < CAP:
             counts[State.WAITING] = max(0, waiting - insights.standby_undos(CAP))
     ended = counts.get(State.SUCCEEDED, 0) + counts.get(State.CANCELLED, 0)
-    chosen = search.fields.get("state", "")
     all_states = Chip(state="", count=None, note="", q=str(search.with_field("state", None)), chosen=not chosen)
-    return [all_states, *(_chip(search, state, counts.get(state), chosen, is_capped=ended >= CAP) for state in State)]
+    chips = [_chip(search, state, counts.get(state), chosen, is_capped=ended >= CAP) for state in State]
+    retries = search.with_field("state", State.SCHEDULED.value).with_field("retrying", "true")
+    note = "the scheduled jobs that wait for a retry"
+    retrying = Chip(state="retrying", count=None, note=note, q=str(retries), chosen=chosen == "retrying")
+    chips.insert(list(State).index(State.SCHEDULED) + 1, retrying)
+    return [all_states, *chips]
 
 
 def _chip(search: PageQuery, state: State, count: int | None, chosen: str, *, is_capped: bool) -> Chip:

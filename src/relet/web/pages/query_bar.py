@@ -106,6 +106,8 @@ def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str
 
 
 def _find_mistake(name: str, value: str, names: Mapping[str, Collection[str]]) -> tuple[str, str] | None:
+    if name == "state" and value.lower() == "retrying":
+        return f"There is no state “{value}”. A job that waits for a retry is scheduled.", "retrying:true"
     if name == "state" and value not in (states := [state.value for state in State]):
         suggestion = STATE_SYNONYMS.get(value.lower()) or nearest(value, states)
         return (
