@@ -15,6 +15,7 @@ import msgspec
 from relet.errors import OutcomeUnknown, StoreError
 from relet.formats.redact import redact_json
 from relet.operations.bulk_steps import step_any
+from relet.operations.matching import JobQuery
 from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.perform import check_permission
 from relet.operations.perform import perform as run_audited
@@ -113,6 +114,8 @@ def _run_idempotently(
     scope = f"{visitor.via}:{visitor.name}"
     # Numbers are hashed as floats, so that a request still matches the hash that an older server saved for it.
     fields = msgspec.json.encode(params, order="sorted", enc_hook=float)
+    if isinstance(params, JobQuery):  # An older server did not have this filter.
+        fields = fields.replace(b'"retrying":null,', b"")
     request = sha256(operation.name.encode() + b"\0" + fields).hexdigest()
     row = store.begin_once(scope, key, request, job_id, 0 if operation.repeatable else KEY_LOCK_US)
     if row.request != request:
