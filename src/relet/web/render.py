@@ -260,7 +260,7 @@ class TableSorter:
         - `name` identifies the column in the address. By default, it comes from the label.
         """
         name = name or "".join(letter for letter in label.lower() if letter.isalnum())
-        descending = kind == "r"
+        descending = "r" in kind.split()
         state = ""
         if name == self._heading:
             self._path = list(path)
