@@ -122,6 +122,15 @@ def test_status_text_shows_jobs_queues_workers_and_problems(cli: Cli, shop: Samp
         assert word in ran.out
 
 
+def test_status_lists_a_planned_pause_without_asking_for_attention(cli: Cli, shop: SampleStore) -> None:
+    shop.add(3, queue="email")
+    shop.store.pause_queue("email", "ann", "migration", None)
+    assert "nothing needs attention\ninfo" in cli("status").out
+    shop.add(1, queue="other")
+    shop.store.pause_queue("other", "ann", "", None)
+    assert "nothing needs attention" not in cli("status").out
+
+
 def test_promote_command_makes_a_standby_the_successor_of_the_active_worker(cli: Cli, shop: SampleStore) -> None:
     from relet.store.port.values import SessionInfo
 
