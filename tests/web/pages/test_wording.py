@@ -158,8 +158,9 @@ def test_overview_folds_all_but_three_problems_and_lists_a_flow_with_its_child(t
     shown, folded = read("").split('data-live="kpis"')[0].split('<details class="more-problems"')
     entries = [words(entry) for entry in (shown + folded).split("<li data-k=")[1:]]
     assert shown.count("<li data-k=") == 3
-    assert f"{len(entries)} things need attention" in shown
-    assert f"{len(entries) - 3} more problems" in folded
+    assert [entry.split()[1] for entry in entries] == ["warning"] * 4 + ["info"]
+    assert "4 things need attention" in shown
+    assert "1 more problem and 1 note" in folded
     (of_flow,) = (entry for entry in entries if "job of fulfil" in entry)
     assert "job of label failed" in of_flow
     assert of_flow.count("Silence") == 2
