@@ -55,6 +55,7 @@ class Container:
         monkeypatch.setattr(suspect_memory, "process_bytes", lambda pid: self.sizes[pid] * MB)
         monkeypatch.setattr(suspect_memory, "descendants", lambda pid: self.subprocesses.get(pid, ()))
         self.memory = SuspectMemory(lambda event, **_: self.events.append(event))
+        self.memory.measure_worker()
 
     def used_bytes(self):
         self.readings += 1
@@ -165,6 +166,18 @@ def test_import_that_is_larger_than_expected_gives_way_to_a_running_job(box):
     box.fill(importing)
     outcome = box.exit(importing)
     assert (outcome.ended, outcome.started, running.killed) == (Ended.SNOOZE, False, False)
+
+
+def test_first_of_several_oversized_imports_goes_on_and_shows_what_the_others_need(box):
+    first, *others = children = [box.spawn() for _ in range(3)]
+    for child in children:
+        box.grow(child, 295)
+    assert [child.killed for child in children] == [False, True, True]
+    for child in others:
+        box.exit(child)
+    box.memory.begin(first, first)
+    box.spawn()
+    assert box.admit(run_of()) is not None
 
 
 def test_job_for_which_no_child_fits_starts_anyway_in_the_end(box):

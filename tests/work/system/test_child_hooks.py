@@ -147,3 +147,21 @@ RELET = {"url": "sqlite:///jobs.db", "imports": ["tasks", "hooks"]}
     project.python("-c", "import django\ndjango.setup()\n" + ENQUEUE)
     assert project.python("-m", "django", "relet", "worker", "--burst") == []
     assert project.seen() == (["tenant"], ["tenant"])
+
+
+def test_setup_that_works_only_in_the_worker_is_reported_and_fails_no_job(project):
+    serve_metrics = "@app.around_worker\ndef serve_metrics():\n    with open('port', 'x'):\n        yield\n"
+    project.write(entry=ENTRY + serve_metrics + hook("tenant"))
+    (warning,) = project.work()
+    assert "serve_metrics fails there with FileExistsError" in warning
+    assert project.seen() == (["tenant"], ["tenant"])
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_import_of_the_hooks_does_not_count_against_the_tasks_memory(project):
+    limited = TASKS.replace("retry=1", "retry=1, memory='200M'").replace(
+        'record("child")', 'bytes(50 << 20); record("child")'
+    )
+    project.write(tasks=limited, entry=ENTRY + "MODELS = bytes(300 << 20)" + hook("tenant"))
+    assert project.work() == []
+    assert project.seen() == (["tenant"], ["tenant"])

@@ -28,7 +28,7 @@ class MemoryLimit(NamedTuple):
 
     def used_bytes(self) -> int:
         """Return the memory that counts against the limit and cannot be freed, or 0 if that is unknown."""
-        return _sum_of(self.stat_file, self.fields)
+        return _sum_of(_read(self.stat_file), *self.fields)
 
 
 def find_memory_limit() -> MemoryLimit | None:
@@ -53,13 +53,21 @@ def _limits(mount: Path, group: str, file: str, fields: tuple[str, ...]) -> Iter
 
 def process_bytes(pid: int) -> int:
     """Return the memory of a process, or 0 if it is unknown. Forked processes divide the pages that they share."""
-    kilobytes = _sum_of(Path(f"/proc/{pid}/smaps_rollup"), ("Pss_Anon:", "Pss_Shmem:"))
-    # Linux before 5.3 lacks those fields.
-    return 1024 * (kilobytes or _sum_of(Path(f"/proc/{pid}/status"), ("RssAnon:", "RssShmem:")))
+    # The total comes from the kernel's counters, because smaps_rollup can omit a mapping while the process allocates.
+    resident = _sum_of(_read(Path(f"/proc/{pid}/status")), "RssAnon:", "RssShmem:")
+    rollup = _read(Path(f"/proc/{pid}/smaps_rollup"))
+    own_share = _sum_of(rollup, "Pss_Anon:")  # Linux before 5.3 lacks this field.
+    others_share = _sum_of(rollup, "Anonymous:") - own_share if own_share else 0
+    return 1024 * (resident - others_share)
 
 
-def _sum_of(file: Path, fields: tuple[str, ...]) -> int:
-    return sum(int(words[1]) for words in map(str.split, _read(file).splitlines()) if words and words[0] in fields)
+def data_bytes() -> int:
+    """Return the memory of this process that counts against RLIMIT_DATA, or 0 if it is unknown."""
+    return 1024 * _sum_of(_read(Path("/proc/self/status")), "VmData:")
+
+
+def _sum_of(text: str, *fields: str) -> int:
+    return sum(int(words[1]) for words in map(str.split, text.splitlines()) if words and words[0] in fields)
 
 
 def _read(file: Path) -> str:

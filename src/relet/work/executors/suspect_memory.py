@@ -97,18 +97,23 @@ class _Suspect:
 class SuspectMemory:
     """Decides which suspects may start, and which to end. Without a readable limit, it does nothing.
 
-    Only the process pool's thread uses it.
+    Once jobs run, only the process pool's thread uses it.
     """
 
     def __init__(self, emit: Emitter) -> None:
         self._emit = emit
-        self._interpreter_bytes = process_bytes(os.getpid())
-        """The worker's size before its first job. A child that imports the application is expected to be as large."""
+        self._worker_bytes = 0
+        self._import_bytes = 0
+        """The expected size of a new child: that of the worker before its first job, or of the last child if larger."""
         self._limit: MemoryLimit | None = None
         self._suspects: dict[ChildProcess, _Suspect] = {}
         self._used_bytes = 0
 
     # ── starting ──────────────────────────────────────────────────────────────────────────────────────────────────
+    def measure_worker(self) -> None:
+        """Record the worker's size. Call this after its `around_worker` hooks have started, and before its first job."""
+        self._worker_bytes = self._import_bytes = process_bytes(os.getpid())
+
     def admit(self, run: Run, *, is_forked: bool) -> Outcome | None:
         """Return None if this suspect may get a child process now, and otherwise the outcome that postpones it."""
         limit = self._limit = find_memory_limit()
@@ -133,7 +138,7 @@ class SuspectMemory:
         return None
 
     def _expected_bytes(self, run: Run, *, is_forked: bool) -> int:
-        return max(run.options.memory_needed_bytes, 0 if is_forked else self._interpreter_bytes)
+        return max(run.options.memory_needed_bytes, 0 if is_forked else self._import_bytes)
 
     def add(self, child: ChildProcess, run: Run, *, is_forked: bool) -> None:
         """Watch the new child process of a suspect that `admit` has let through."""
@@ -147,6 +152,7 @@ class SuspectMemory:
         suspect.pids = [pid]
         suspect.measure()
         suspect.import_bytes = suspect.own_bytes
+        self._import_bytes = max(self._worker_bytes, suspect.import_bytes)
         suspect.expected_bytes = suspect.run.options.memory_needed_bytes
         suspect.sampled_at_bytes = self._limit.used_bytes()
         suspect.earlier = _Reading(suspect.sampled_at_bytes, suspect.own_bytes)
@@ -190,7 +196,8 @@ class SuspectMemory:
         causes.sort(key=lambda child: running[child].recent_growth_bytes)
         movable = [child for child, suspect in running.items() if suspect.can_be_postponed]
         importing = [child for child in movable if not running[child].pids]
-        for child in causes[-1:] or importing or movable[-1:]:
+        # The first import goes on, or the same jobs could start and be killed together again and again.
+        for child in causes[-1:] or importing[1:] or importing or movable[-1:]:
             child.kill()
             running[child].outcome = self._outcome(running[child], limit_bytes, is_cause=bool(causes))
 
@@ -204,7 +211,7 @@ class SuspectMemory:
         others = [each for each in self._suspects.values() if each is not suspect]
         if sum(each.own_bytes or each.expected_bytes for each in others) > MARGIN * limit_bytes:
             return False
-        neighbours_bytes = self._used_bytes - suspect.own_bytes - self._interpreter_bytes
+        neighbours_bytes = self._used_bytes - suspect.own_bytes - self._worker_bytes
         return 4 * neighbours_bytes < suspect.growth_bytes
 
     def _outcome(self, suspect: _Suspect, limit_bytes: int, *, is_cause: bool) -> Outcome:

@@ -7,13 +7,14 @@ it opened them, which many libraries require.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from threading import Event
 from typing import Any, Protocol
 
 from relet.app.tasks.hooks import Hook, HookScope
+from relet.formats.textsafe import describe
 from relet.logs import get_logger
 from relet.runtime.threads import Thread
 
@@ -39,17 +40,22 @@ class Lifespans:
         self._hooks = hooks
         self._loop = loop
         self._started: list[Lifespan] = []
+        self.failed: dict[Hook, str] = {}
+        """The optional hooks that could not start, with their errors."""
 
-    def begin(self) -> None:
+    def begin(self, optional: Collection[Hook] = ()) -> None:
         """Start the `app.around_worker` hooks in order.
 
-        If one raises, stop the hooks that were already started and re-raise the error.
+        If one raises that is not `optional`, stop the hooks that were already started and re-raise the error.
         """
         for hook in tuple(self._hooks):
             lifespan = Lifespan(hook, self._loop)
             try:
                 lifespan.begin()
-            except BaseException:
+            except BaseException as error:
+                if hook in optional:
+                    self.failed[hook] = describe(error)
+                    continue
                 self.end()
                 raise
             self._started.append(lifespan)

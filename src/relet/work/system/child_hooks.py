@@ -7,8 +7,9 @@ it also imports the module from which the worker has loaded the app, and those t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cache
+from typing import NamedTuple
 
 import msgspec
 
@@ -16,6 +17,7 @@ from relet.app.tasks.hooks import Around, Hook
 from relet.formats.textsafe import describe
 from relet.introspection.frames import importing_modules
 from relet.runtime.events import Emitter
+from relet.runtime.platform.memory import data_bytes
 from relet.work.system.app_import import import_app_module
 
 
@@ -29,7 +31,7 @@ class AppSource(msgspec.Struct, frozen=True):
 
 
 class MissingHooks(msgspec.Struct, frozen=True):
-    """The keys of the hooks that a child process could not load, and the first import that failed, if any did."""
+    """The keys of the hooks that a child process could not load or start, and the first error, if there was one."""
 
     keys: tuple[str, ...]
     error: str
@@ -62,8 +64,28 @@ class WorkerHooks:
         )
 
 
-def load_hooks(around: Around, source: AppSource) -> MissingHooks | None:
-    """Import modules until this process has the worker's hooks. Return those that it still lacks, if there are any."""
+class LoadedHooks(NamedTuple):
+    """What a child process has gained and spent by importing more than its task's module."""
+
+    added: list[Hook]
+    import_bytes: int
+    missing: MissingHooks | None
+
+    def missing_with(self, failed: Mapping[Hook, str]) -> MissingHooks | None:
+        """Return the missing hooks together with those that have failed to start, given their errors."""
+        if not failed:
+            return self.missing
+        hook, error = next(iter(failed.items()))
+        keys = _keys([*failed]) + (self.missing.keys if self.missing else ())
+        return MissingHooks(keys, f"{hook.name} fails there with {error}")
+
+
+@cache
+def load_hooks(around: Around, source: AppSource) -> LoadedHooks:
+    """Import modules until this process has the worker's hooks, or none is left to try."""
+    own_hooks = around.all()
+    is_incomplete = bool(_missing_keys(around, source))
+    bytes_before = data_bytes()
     error = ""
     for module in source.modules:
         if not _missing_keys(around, source):
@@ -73,7 +95,11 @@ def load_hooks(around: Around, source: AppSource) -> MissingHooks | None:
     for hooks in (around.runs, around.enqueues, around.workers):
         hooks[:] = _in_order(hooks, source.hooks)
     missing = _missing_keys(around, source)
-    return MissingHooks(missing, error) if missing else None
+    return LoadedHooks(
+        added=[hook for hook in around.all() if hook not in own_hooks],
+        import_bytes=max(0, data_bytes() - bytes_before) if is_incomplete else 0,
+        missing=MissingHooks(missing, error) if missing else None,
+    )
 
 
 @cache

@@ -16,7 +16,7 @@ from relet.app.tasks.task import AnyTask, Task
 from relet.errors import DefinitionError, UsageError
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES, refusal
 from relet.work.system.app_import import import_app_module
-from relet.work.system.child_hooks import AppSource, MissingHooks, load_hooks, try_import
+from relet.work.system.child_hooks import AppSource, LoadedHooks, load_hooks, try_import
 
 IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
 """True while a child process imports its task's module.
@@ -84,10 +84,10 @@ def check_tasks(tasks: Iterable[AnyTask]) -> None:
 
 
 class FoundTask(NamedTuple):
-    """A task that a child process has imported, and the worker's hooks that it could not load."""
+    """A task that a child process has imported, and the result of loading the worker's hooks."""
 
     task: AnyTask
-    missing_hooks: MissingHooks | None
+    hooks: LoadedHooks
 
 
 def find_task(main: MainModule, source: AppSource, module: str, qualname: str, name: str) -> FoundTask:
