@@ -144,7 +144,7 @@ class PutSchedule(OneSchedule):
     depends_on: list[Name] | None = None
     """The names of the routines or schedules that must succeed first."""
     enabled: bool | None = None
-    """Whether a new schedule starts enabled."""
+    """Whether the schedule is enabled. Only a changed value applies, and none enables what an operator has disabled."""
     queue: Name | None = None
     """The queue to use instead of the task's default queue."""
     priority: int | str | None = None

@@ -42,6 +42,7 @@ from relet.store.external_tx import rollbacks
 from relet.store.external_tx.joined_store import acall_joined, call_joined
 from relet.store.external_tx.transactions import kind_of
 from relet.store.port.page import MAX_PAGE_SIZE
+from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store
 
 __all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines", "ScheduleHandle", "Schedules"]
@@ -281,7 +282,7 @@ class Schedules(Handles[ScheduleHandle]):
 
         If a schedule with this name exists, `upsert` replaces its timing, its task and arguments, and all its options.
         The schedule keeps its history. If you had stopped it with `pause` or `disable`, it stays stopped. The times of
-        the next runs stay the same unless you change the interval.
+        the next runs stay the same unless you change the interval. `enabled` applies if it differs from the last call's.
 
         To set the queue, priority or timeout of the scheduled jobs, put them on the call that you pass, as in
         `report.options(queue="slow").call(7)`.
@@ -461,7 +462,7 @@ def _restore_on_rollback(app: EnqueueMixin, name: str, tx: object) -> None:
                 if before is None:
                     store.delete_schedule(name)
                 else:
-                    store.put_schedule(before.definition, before.changed_by)
+                    _restore_schedule(store, before)
 
     if kind_of(tx) == "django":
         rollbacks.when_rolled_back(sys.modules["django.db"].connections[cast("Any", tx).alias], undo)
@@ -469,3 +470,15 @@ def _restore_on_rollback(app: EnqueueMixin, name: str, tx: object) -> None:
         from relet.store.external_tx.sqlalchemy_rollbacks import when_rolled_back
 
         when_rolled_back(tx, undo)
+
+
+def _restore_schedule(store: Store, before: ScheduleRow) -> None:
+    """Put back a schedule's definition, and undo what a changed `enabled` has done."""
+    definition = before.definition
+    was_enabled = before.disabled_at is None
+    current = store.insights.schedule(definition.name)
+    if current is not None and (current.disabled_at is None) != was_enabled:
+        store.put_schedule(replace(definition, enabled=was_enabled, is_enabled_given=True), before.changed_by)
+    store.put_schedule(definition, before.changed_by)
+    if was_enabled:
+        store.enable_schedule(definition.name)

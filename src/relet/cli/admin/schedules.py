@@ -43,7 +43,7 @@ def configure(parser: Parser) -> None:
         metavar="N",
         help="disable it after N dead runs in a row (never)",
     )
-    upsert.add_argument("--disabled", action="store_true", help="create a new schedule as disabled")
+    upsert.add_argument("--disabled", action="store_true", help="save the schedule as disabled")
     add_queue_flags(upsert)
     upsert.add_argument("--by-name", action="store_true", help=BY_NAME_HELP)
     add_shared_subcommands(subcommands, ScheduleKind.SCHEDULE)

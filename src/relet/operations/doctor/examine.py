@@ -134,6 +134,28 @@ def check_queue_limit_names(context: DoctorInput) -> Findings:
             yield warning("limits", message, f"if {similar} was meant: relet queues limit {similar} …")
 
 
+# ── Schedules ──
+
+MAX_LISTED_SCHEDULES = 50
+
+
+def check_enabled_schedules(context: DoctorInput) -> Findings:
+    """Name the routines and schedules whose state differs from their option `enabled`."""
+    rows = context.insights.schedules_unlike_code(MAX_LISTED_SCHEDULES + 1)
+    for row in rows[:MAX_LISTED_SCHEDULES]:
+        kind, name = row.definition.kind, row.definition.name
+        if row.disabled_at is None:
+            message = f"{kind} {name} is enabled, although its code says enabled=False"
+            advice = f"correct the code, or stop it: relet {kind}s disable {quote(name)}"
+        else:
+            cause = f"by {row.disabled_by}: {row.disable_reason or 'no reason given'}"
+            message = f"{kind} {name} is disabled ({cause}), although its code does not say enabled=False"
+            advice = f"correct the code, or start it: relet {kind}s enable {quote(name)}"
+        yield note("schedules", message, advice)
+    if len(rows) > MAX_LISTED_SCHEDULES:
+        yield note("schedules", "more schedules differ from their code", "correct these, and repeat the check")
+
+
 # ── Retention ──
 
 
@@ -173,6 +195,7 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_clock,
     check_nodes,
     check_queue_limit_names,
+    check_enabled_schedules,
     check_retention,
     check_flows,
     check_problems,

@@ -102,7 +102,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     See `max_failures` and `next_trial_at`.
     """
     enabled: bool = True
-    """Whether the schedule is enabled when it is created. Operators can enable or disable it afterwards."""
+    """The option `enabled`, or True if it was omitted. An operator may have decided otherwise."""
+    is_enabled_given: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if `enabled=True` was given rather than omitted. This is not part of the stored definition."""
 
     def __post_init__(self) -> None:
         if (self.rule is None) == (self.mode is Mode.SCHEDULED):

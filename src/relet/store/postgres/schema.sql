@@ -679,7 +679,12 @@ create table relet.schedule (
     ended_at bigint,
     success_at bigint,
     failure_at bigint,
-    error text
+    error text,
+    -- The value of `enabled=` that was last applied. Null if it was omitted, or if only older versions have saved the row.
+    declared_enabled integer,
+    -- A copy of `disabled_at` if `enabled=False` has disabled the schedule, and otherwise 0, or null from older versions.
+    -- Unlike a flag, it stops matching when an operator disables the schedule with an older version.
+    code_disabled_at bigint
 ) with (fillfactor = 50);
 create index schedule_due on relet.schedule (next_at)
     where next_at is not null and paused_at is null and disabled_at is null;

@@ -45,6 +45,11 @@ class ScheduleReading(StoreMethods):
         with self._db.read() as tx:
             return read_schedule(tx, schedule)
 
+    def schedules_unlike_code(self, limit: int) -> list[ScheduleRow]:
+        """Return up to `limit` schedules that are enabled or disabled although their code says otherwise."""
+        with self._db.read() as tx:
+            return read_schedule_rows(tx, [name for (name,) in tx.all("schedules_unlike_code", limit=limit)])
+
     def schedule_counts(self) -> ScheduleCountsRow:
         """Count the schedules by status."""
         return ScheduleCountsRow(*map(int, self._read_rows("schedule_counts")[0]))

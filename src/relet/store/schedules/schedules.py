@@ -46,6 +46,12 @@ from relet.store.port.values import (
     RenamedRuns,
     TriggerAnswer,
 )
+from relet.store.schedules.declared_enabled import (
+    DISABLED_REASON,
+    apply_enabled_change,
+    given_enabled,
+    plan_enabled_change,
+)
 from relet.store.schedules.deployed import DeployedCode
 from relet.store.schedules.firing import (
     MakeIds,
@@ -101,7 +107,9 @@ class ScheduleMethods(StoreMethods, ABC):
         return DeclareResult(changed, tuple(taken), tuple(refused))
 
     def put_schedule(self, schedule: Schedule, by: str) -> bool:
-        """Create or change a schedule. An existing one keeps its run history, and stays paused or disabled if it was.
+        """Create or change a schedule. An existing one keeps its run history, and stays paused if it was.
+
+        A changed `enabled` applies, except that it never enables what an operator has disabled.
 
         Returns False if nothing changed. Raises Refused if the name belongs to a schedule of another kind, for example
         one declared in code.
@@ -117,7 +125,7 @@ class ScheduleMethods(StoreMethods, ABC):
         """
         with self._db.read() as tx:
             stored = read_schedule_rows(tx, [schedule.name])
-        return bool(stored) and _is_unchanged(stored[0], schedule)
+            return any(_is_unchanged(row, schedule) and not plan_enabled_change(tx, row, schedule) for row in stored)
 
     @retry_transient
     def _write_schedule(self, schedule: Schedule, by: str) -> DeclareResult:
@@ -125,14 +133,18 @@ class ScheduleMethods(StoreMethods, ABC):
             now = now_in(tx)
             tx.all("schedule_lock_for_change", schedule=schedule.name)
             stored = read_schedule_rows(tx, [schedule.name])
-            if stored and _is_unchanged(stored[0], schedule):
-                return DeclareResult(0)
             if not stored:
                 _insert_schedule(tx, schedule, by, now)
                 return DeclareResult(1)
             _refuse_other_kind(stored[0], schedule)
-            _update_schedule(tx, stored[0], schedule, by, now)
-            return DeclareResult(1, _detect_takeover(tx, stored[0], schedule))
+            change = plan_enabled_change(tx, stored[0], schedule)
+            is_changed = not _is_unchanged(stored[0], schedule)
+            if is_changed:
+                _update_schedule(tx, stored[0], schedule, by, now)
+            if change is not None:
+                apply_enabled_change(tx, read_schedule_rows(tx, [schedule.name])[0], change, by, now)
+                is_changed = is_changed or change.enables or change.disables
+            return DeclareResult(int(is_changed), _detect_takeover(tx, stored[0], schedule))
 
     @retry_transient
     def delete_schedule(self, schedule: str) -> bool:
@@ -352,8 +364,14 @@ def _trigger_refusal(row: ScheduleRow, now: int) -> str:
 def _insert_schedule(tx: Tx, schedule: Schedule, by: str, now: int) -> None:
     anchored = _anchored(schedule, now)
     progress = initial_progress(anchored, now)
-    reason = "" if schedule.enabled else "it was declared as disabled"
-    tx.run("schedule_new", **_schedule_params(anchored, progress), by=storable(by), reason=reason)
+    tx.run(
+        "schedule_new",
+        **_schedule_params(anchored, progress),
+        by=storable(by),
+        reason="" if schedule.enabled else DISABLED_REASON,
+        disabled_at=0 if schedule.enabled else now,
+        declared_enabled=given_enabled(schedule),
+    )
 
 
 def _update_schedule(tx: Tx, row: ScheduleRow, schedule: Schedule, by: str, now: int) -> None:
@@ -383,11 +401,15 @@ def _schedule_params(schedule: Schedule, progress: ScheduleProgress) -> dict[str
         "schedule": schedule.name,
         "kind": schedule.kind.value,
         "mode": schedule.mode.value,
-        "definition": msgspec.json.encode(schedule).decode(),
+        "definition": msgspec.json.encode(_as_stored(schedule)).decode(),
         "max_failures": schedule.max_failures,
         "settled_at": progress.settled_until,
         "next_at": progress.next_at,
     }
+
+
+def _as_stored(schedule: Schedule) -> Schedule:
+    return replace(schedule, is_enabled_given=msgspec.UNSET)
 
 
 def _anchored(schedule: Schedule, now: int) -> Schedule:
@@ -410,7 +432,7 @@ def _with_previous_anchor(before: Schedule, schedule: Schedule, now: int) -> Sch
 
 
 def _is_unchanged(row: ScheduleRow, wanted: Schedule) -> bool:
-    return not row.unreadable and row.definition == _with_previous_anchor(row.definition, wanted, 0)
+    return not row.unreadable and row.definition == _with_previous_anchor(row.definition, _as_stored(wanted), 0)
 
 
 def _lock_schedule(tx: Tx, name: str, statement: str = "schedule_lock") -> ScheduleRow | None:

@@ -5,10 +5,10 @@
 -- Create a schedule, unless it exists. A non-empty `:reason` creates it as disabled.
 insert into relet.schedule (name, kind, mode, definition, max_failures, changed_by, changed_at, revision,
                             disabled_at, disabled_by, disable_reason, untold,
-                            settled_until, next_at, missed, seen, successes, failures)
+                            settled_until, next_at, missed, seen, successes, failures, declared_enabled, code_disabled_at)
 values (:schedule, :kind, :mode, :definition, :max_failures, :by, relet.now_us(), 1,
-        case when :reason <> '' then relet.now_us() end, case when :reason <> '' then :by end,
-        case when :reason <> '' then :reason end, 0, :settled_at, :next_at, 0, '{}', 0, 0)
+        nullif(cast(:disabled_at as bigint), 0), case when :reason <> '' then :by end,
+        case when :reason <> '' then :reason end, 0, :settled_at, :next_at, 0, '{}', 0, 0, :declared_enabled, :disabled_at)
 on conflict do nothing;
 
 -- name: schedule_change
@@ -158,7 +158,35 @@ set paused_at = null, paused_by = null, pause_reason = null,
 where name = :schedule and paused_at is not null;
 
 -- name: schedule_disable
-update relet.schedule set disabled_at = relet.now_us(), disabled_by = :by, disable_reason = :reason where name = :schedule;
+update relet.schedule set disabled_at = relet.now_us(), disabled_by = :by, disable_reason = :reason, code_disabled_at = 0
+where name = :schedule;
+
+-- name: schedule_disable_by_code
+update relet.schedule
+set disabled_at = :disabled_at, disabled_by = :by, disable_reason = :reason, code_disabled_at = :disabled_at, untold = 0
+where name = :schedule;
+
+-- name: is_disabled_by_code
+-- tags: macro
+-- Whether `enabled=False` has disabled the schedule `s`. Versions up to 0.6.0 record that only as this reason.
+coalesce(s.code_disabled_at = s.disabled_at, s.disable_reason = 'it was declared as disabled', false);
+
+-- name: schedule_declared_enabled
+-- Return the value of `enabled=` that was last applied, and whether that option has disabled the schedule.
+select s.declared_enabled, case when relet.is_disabled_by_code() then 1 else 0 end
+from relet.schedule s where s.name = :schedule;
+
+-- name: schedule_set_declared_enabled
+update relet.schedule set declared_enabled = :declared_enabled where name = :schedule;
+
+-- name: schedules_unlike_code
+-- Return the schedules that are enabled despite `enabled=False`, that are disabled despite `enabled=True`, or that are
+-- still disabled by an `enabled=False` which is gone. An upsert may omit the option, and failures are reported elsewhere.
+select s.name from relet.schedule s
+where case when s.definition like '%"enabled":false}' then s.disabled_at is null
+           when relet.is_disabled_by_code() then s.kind = 'routine' or coalesce(s.declared_enabled, 1) = 1
+           else s.declared_enabled = 1 and s.disabled_by <> 'relet' end
+order by s.name limit :limit;
 
 -- name: schedule_enable
 -- Enable a disabled schedule and reset its failure count. Due times that passed meanwhile are skipped.
