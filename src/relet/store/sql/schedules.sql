@@ -171,6 +171,10 @@ where name = :schedule;
 -- Whether `enabled=False` has disabled the schedule `s`. Versions up to 0.6.0 record that only as this reason.
 coalesce(s.code_disabled_at = s.disabled_at, s.disable_reason = 'it was declared as disabled', false);
 
+-- name: is_defined_as_disabled
+-- tags: macro
+json_extract(s.definition, '$.enabled') = 0;
+
 -- name: schedule_declared_enabled
 -- Return the value of `enabled=` that was last applied, and whether that option has disabled the schedule.
 select s.declared_enabled, case when relet.is_disabled_by_code() then 1 else 0 end
@@ -183,7 +187,7 @@ update relet.schedule set declared_enabled = :declared_enabled where name = :sch
 -- Return the schedules that are enabled despite `enabled=False`, that are disabled despite `enabled=True`, or that are
 -- still disabled by an `enabled=False` which is gone. An upsert may omit the option, and failures are reported elsewhere.
 select s.name from relet.schedule s
-where case when s.definition like '%"enabled":false}' then s.disabled_at is null
+where case when relet.is_defined_as_disabled() then s.disabled_at is null
            when relet.is_disabled_by_code() then s.kind = 'routine' or coalesce(s.declared_enabled, 1) = 1
            else s.declared_enabled = 1 and s.disabled_by <> 'relet' end
 order by s.name limit :limit;
