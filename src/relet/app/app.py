@@ -46,7 +46,7 @@ from relet.rules.limits.breaker import Breaker, call_breaker, queue_breaker
 from relet.rules.limits.limits import max_wait_of, rule_of, tenant_of, weight_of
 from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.monitoring.uptime import OBJECTIVE
-from relet.rules.schedules.schedule import ScheduleKind
+from relet.rules.schedules.schedule import Mode, ScheduleKind
 from relet.rules.webhooks.inbound import KnownBy, Style
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.events import tee
@@ -326,6 +326,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
                 f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
         self._declared_schedules[definition.name] = definition
+        if definition.overlap != "allow" and definition.mode is not Mode.CONTINUOUS:
+            self._routines_to_warn_of[task.name] = definition.name
         return task
 
     def _needs_own_task_name(self, fn: Callable[..., Any], routine: str | None) -> bool:

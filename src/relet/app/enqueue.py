@@ -36,6 +36,7 @@ from relet.introspection.frames import caller_stacklevel
 from relet.job.dependencies import parents_of
 from relet.job.job import After, NewBatch, NewJob, options_of
 from relet.job.state import State
+from relet.logs import get_logger
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
@@ -73,6 +74,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         self._transactions: Transactions | None = None
         self._warned_on_loop = False
         self._warned_in_atomic = False
+        self._warned_of_dropped_call: set[str] = set()
+        self._routines_to_warn_of: dict[str, str] = {}
+        """The routines whose runs must not overlap, by the name of their task, until a warning has named them."""
         self._when_enqueued: Callable[[], object] | None = None
         """A callback that runs after each enqueue. `app.inline()` sets it in tests to run the new jobs immediately."""
         self.prices.of_settings = lambda: self.settings.prices
@@ -341,8 +345,31 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
         It yields the jobs to write, and the set from which the hooks learn which jobs were created, or None.
         """
-        jobs = after_running_job(jobs, self.tasks)
+        jobs = after_running_job(jobs, self.tasks, self._warned_of_dropped_call)
+        if self._routines_to_warn_of:
+            self._warn_of_overlap(jobs)
         return run_enqueue_hooks(self._hooks.enqueues, jobs) if self._hooks.enqueues else nullcontext((jobs, None))
+
+    def _warn_of_overlap(self, jobs: Sequence[NewJob]) -> None:
+        """Warn once for each routine that is enqueued like a task, because `overlap` sees only its schedule's runs."""
+        for job in jobs:
+            if job.task not in self._routines_to_warn_of or self._runs_one_at_a_time(job):
+                continue
+            if routine := self._routines_to_warn_of.pop(job.task, None):
+                get_logger().warning(
+                    "%s was enqueued directly, so overlap= does not apply, and the job may run beside another run of "
+                    "its routine. Call app.routines[%r].trigger() instead, or give the routine a Limit with "
+                    "concurrency=1. If its runs may overlap, set overlap='allow'.",
+                    job.task,
+                    routine,
+                )
+
+    def _runs_one_at_a_time(self, job: NewJob) -> bool:
+        """Return whether a declared limit keeps the job from running beside its routine's own runs."""
+        rules = [self._declared_limits.get(name) for name, _, _ in job.options.gates]
+        if job.task in self.tasks and job.queue == self.tasks[job.task]._spec.queue:
+            rules.append(self.settings.queue_limits.get(job.queue, self._declared_queue_limits.get(job.queue)))
+        return any(rule is not None and rule.concurrency == 1 for rule in rules)
 
     def _commit(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         if not self._databases:
@@ -586,11 +613,12 @@ def _common_transaction(calls: Sequence[Call[Any]], tx: object | None) -> object
 # ── Enqueues from inside a job ──
 
 
-def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> Sequence[NewJob]:
+def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask], warned: set[str]) -> Sequence[NewJob]:
     """Let a running job enqueue its own task again with the same unique key. Return the jobs to enqueue.
 
     Normally the new job would be dropped as a duplicate of the running one. If it has different arguments, this
-    function sets its option `rerun`, so that it runs after the running job has ended.
+    function sets its option `rerun`, so that it runs after the running job has ended. Otherwise it logs a warning,
+    once for each task. `warned` collects the names of those tasks.
 
     This function also logs a warning if a flow enqueues outside `flow.step`, because that enqueue is repeated whenever
     the flow resumes.
@@ -608,7 +636,7 @@ def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> S
         for claim in run.running_claims
         if (key := options_of(claim.options).unique) is not None
     }
-    return [
+    jobs = [
         replace(job, rerun=True)
         if job.options.unique is not None
         and (args := running_args.get((job.task, job.options.unique))) is not None
@@ -616,6 +644,16 @@ def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask]) -> S
         else job
         for job in jobs
     ]
+    for job in jobs:
+        is_dropped = (job.task, job.options.unique) in running_args and not job.rerun and job.on_conflict != "raise"
+        if is_dropped and job.task not in warned:
+            warned.add(job.task)
+            get_logger().warning(
+                "%s has enqueued itself with the same unique key and arguments, so the call is dropped as a duplicate "
+                "of the running job. To run it again, raise Snooze(delay), or give the task rerun=True.",
+                job.task,
+            )
+    return jobs
 
 
 def _differ(task: AnyTask | None, args: str, other_args: str) -> bool:
