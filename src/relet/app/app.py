@@ -539,13 +539,13 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts, emit=emit
         ).asgi
 
-    def inline(self) -> AbstractContextManager[Harness]:
+    def inline(self, *, errors: Literal["report", "raise", "ignore"] | None = None) -> AbstractContextManager[Harness]:
         """For tests: within a `with app.inline():` block, each job runs to completion as soon as it is enqueued. See
         `relet.testing.inline`.
         """
         from relet.testing import inline
 
-        return inline(self)
+        return inline(self, errors=errors)
 
     def __repr__(self) -> str:
         return f"<App of {len(self.tasks)} tasks>"

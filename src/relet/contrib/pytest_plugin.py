@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -38,6 +38,49 @@ AFTER_TEST = ExitStack()
 SESSIONS: list[object] = []
 """The pytest sessions that are running in this process. Each is added before its first `conftest.py` is imported."""
 
+TASK_ERRORS: list[tuple[str, str]] = []
+"""The cause and the traceback of each exception that a harness has reported in the current phase of a test."""
+
+MAX_LISTED_TESTS = 3
+
+
+class TaskErrorSummary:
+    """Lists the exceptions of tasks at the end of a session, because pytest hides the log of a test that passes."""
+
+    def __init__(self) -> None:
+        self._by_cause: dict[str, tuple[str, list[str]]] = {}
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        for cause, text in getattr(report, "relet_errors", ()):
+            _, tests = self._by_cause.setdefault(cause, (text, []))
+            tests.append(report.nodeid)
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if not self._by_cause:
+            return
+        terminalreporter.section("errors in Relet tasks", yellow=True)
+        for text, tests in self._by_cause.values():
+            terminalreporter.line("\n".join(tests[:MAX_LISTED_TESTS]), bold=True)
+            if len(tests) > MAX_LISTED_TESTS:
+                terminalreporter.line(f"and {len(tests) - MAX_LISTED_TESTS} more")
+            terminalreporter.line(f"{text.rstrip()}\n")
+        terminalreporter.line('To fail such tests, set test_errors = "raise" under [tool.relet] in pyproject.toml.')
+        terminalreporter.line('If a test expects its error, write relet_test(app, errors="ignore").')
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Register the summary under a name of its own, so that `-p no:relet-summary` turns it off."""
+    config.pluginmanager.register(TaskErrorSummary(), "relet-summary")
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport() -> Generator[None, Any]:
+    """Attach the exceptions to the test's report, with which xdist sends them to the main process."""
+    outcome = yield
+    if TASK_ERRORS and outcome.excinfo is None:
+        outcome.get_result().relet_errors = TASK_ERRORS.copy()
+        TASK_ERRORS.clear()
+
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
@@ -54,9 +97,16 @@ def pytest_runtest_logfinish() -> None:
 
 
 @pytest.fixture
-def relet_test() -> Generator[Callable[[App], Harness]]:
-    """Provide a function that creates a test harness for an app: `t = relet_test(app)`. See `relet.testing`."""
+def relet_test() -> Generator[Callable[..., Harness]]:
+    """Provide a function that creates a test harness for an app: `t = relet_test(app)`.
+
+    It takes the options of `relet.testing.relet_test`.
+    """
     from relet.testing import relet_test as make
 
     with ExitStack() as stack:
-        yield lambda app: stack.enter_context(make(app))
+
+        def start(app: App, **options: Any) -> Harness:
+            return stack.enter_context(make(app, **options))
+
+        yield start

@@ -110,6 +110,7 @@ class Settings(msgspec.Struct, frozen=True):
     Use "always" to enable mocks where the app may be in production: with a shared database, or under `relet up` without
     `--dev`.
     """
+    test_errors: str
     release: str
     trace_url: str
     log_format: str

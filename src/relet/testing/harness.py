@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Generic, Literal, Self, TypeVar, get_args
 
 from relet.app import App
@@ -14,18 +15,21 @@ from relet.app.inbox import InboxJobs
 from relet.app.tasks.task import Call, Task
 from relet.errors import PayloadError, UsageError
 from relet.formats.duration import Duration, to_us
-from relet.job.job import Claim
+from relet.formats.moment import time_text, to_at
+from relet.job.job import Claim, NewJob
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
+from relet.logs import get_logger
 from relet.maintain.declarations import declare
 from relet.rules.schedules.schedule import check_references
-from relet.runtime.clock import FAR_FUTURE, SECOND, Ids, ManualClock
+from relet.runtime.clock import DAY, FAR_FUTURE, SECOND, Ids, ManualClock
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Store
 from relet.store.port.values import uuid_of
 from relet.testing.crashes import CrashTrials, RecordHook, kill_before_record
 from relet.testing.manual_worker import Killed, ManualWorker, TestLoop
+from relet.testing.task_errors import ErrorMode, TaskErrors
 
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
@@ -46,17 +50,25 @@ class Harness:
     See `relet.testing`.
     """
 
-    def __init__(self, app: App, *, offers: tuple[str, ...] | None = None, clock: ManualClock | None = None) -> None:
+    def __init__(
+        self,
+        app: App,
+        *,
+        offers: tuple[str, ...] | None = None,
+        clock: ManualClock | None = None,
+        errors: ErrorMode | None = None,
+    ) -> None:
         """Switch the app to a new in-memory store until the harness is closed.
 
         `offers` lists the test worker's capabilities as `key=value`, to match against the task option `requires`. By
-        default, the worker has every capability that the app's tasks require.
+        default, the worker has every capability that the app's tasks require. For `errors`, see `relet_test`.
         """
         self.app = app
         self.clock = clock or ManualClock()
         """The test's manual clock. It moves only when the test moves it, for example with `advance` or `play`."""
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_requirements(app)
+        self._errors = TaskErrors(app.settings.test_errors if errors is None else errors)
         self._stack = ExitStack()
         self._test_loop = self._stack.enter_context(closing(TestLoop()))
         url = self._new_store()
@@ -65,6 +77,35 @@ class Harness:
         self._stack.callback(self._store.close)
         self._declare()
         self._worker = self._new_worker(LEASE_US)
+        self._needs_clock_hint = abs(self.clock.now() - app._real_clock.now()) > DAY
+        self._stack.enter_context(self._watching_app())
+
+    @contextmanager
+    def _watching_app(self) -> Generator[None]:
+        app = self.app
+        previous = app._hooks.on_error, app._before_write
+        app._hooks.on_error = self._errors.add
+        app._before_write = self._hint_at_real_clock
+        try:
+            yield
+        finally:
+            app._hooks.on_error, app._before_write = previous
+            self._errors.report()
+
+    def _hint_at_real_clock(self, jobs: Sequence[NewJob]) -> None:
+        """Warn once of a start time that is within a year of the real time, and nearer to it than to the test's."""
+        for job in jobs:
+            if job.run_at is None or not self._needs_clock_hint:
+                continue
+            if abs(job.run_at - self.app._real_clock.now()) < min(366 * DAY, abs(job.run_at - self.clock.now())):
+                self._needs_clock_hint = False
+                get_logger("relet.testing").warning(
+                    "%s is enqueued with at=%s, which seems to come from the real clock, but the test's clock shows %s. "
+                    "To start that clock at the present, write relet_test(app, now=datetime.now(UTC)).",
+                    job.task,
+                    time_text(job.run_at),
+                    time_text(self.clock.now()),
+                )
 
     def _new_store(self) -> str:
         """Return the URL of a new, empty store that uses the harness's `clock`."""
@@ -108,6 +149,11 @@ class Harness:
         row = next(find_jobs(self._store, task, partial), None)
         if row is None:
             raise AssertionError(f"{call_text(task, partial)} was not enqueued. {describe_jobs(self._store)}")
+        if row.state is State.SCHEDULED and row.attempt:
+            raise AssertionError(
+                f"{call_text(task, partial)} is {row.state}, after a failed attempt. Run its retries with "
+                f"t.run_until_idle(skip_ahead=True). {describe_jobs(self._store)}"
+            )
         if not row.state.ended:
             raise AssertionError(
                 f"{call_text(task, partial)} is {row.state}. Run jobs with t.run_until_idle(). "
@@ -243,16 +289,18 @@ class Harness:
             if claim is None:
                 if runs:  # `app.status()` reads from the statistics whether a task still succeeds.
                     self._store.count_ends(MAX_RUNS)
+                self._errors.deliver()
                 return runs
             claims = self._worker.fill_chunk(claim, most.get(claim.task, max_runs - runs))
             runs += len(claims)
             if claim.task in most:
                 most[claim.task] -= len(claims)
             worker = self._worker
-            for run, outcome in worker.run_all(claims):
-                worker.settle(run, outcome)
-                for job in (run.claim, *worker.end_late_jobs(run, outcome)):
-                    self._call_dead_hooks(job.job_id)
+            with self._errors.collecting():
+                for run, outcome in worker.run_all(claims):
+                    worker.settle(run, outcome)
+                    for job in (run.claim, *worker.end_late_jobs(run, outcome)):
+                        self._call_dead_hooks(job.job_id)
         raise AssertionError(
             f"The test harness stopped after {MAX_RUNS:,} runs, and there is still work. If jobs enqueue themselves, "
             f"use t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"
@@ -288,7 +336,7 @@ class Harness:
         Unlike in a real worker, they run in the test's own thread.
         """
         if self.app._dead_hooks and (row := self._store.insights.job(job_id)) and row.state is State.DEAD:
-            self.app._dead_hooks.call(uuid_of(row.id))
+            self.app._dead_hooks.call(uuid_of(row.id), self.app._hooks.note_logged_error)
 
     def _run_maintenance(self) -> None:
         """Do the maintenance that a real worker does in the background, such as making due jobs ready."""
@@ -356,6 +404,7 @@ class Harness:
                     worker.settle(run, outcome)
         worker.close()
         self._store.reclaim(worker.session_id, "its process was killed")
+        self._errors.deliver()
         return Job(self.app, claim.job_id, task)
 
     def _crash_at_step(self, task: Task[..., R], step: str) -> Job[R]:
@@ -449,6 +498,7 @@ class Harness:
             self._worker = self._new_worker(LEASE_US)
         else:
             worker.settle(run, outcome)
+        self._errors.deliver()
         return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
@@ -465,6 +515,7 @@ class Harness:
         self.advance(for_)
         self._run_due_jobs({})
         answer = zombie.settle(*zombie.run(claim))
+        self._errors.deliver()
         if answer is not SettleAnswer.FENCED:
             raise AssertionError(
                 "The store should have refused the result of a stalled worker, because that worker had lost its lease "
@@ -525,23 +576,31 @@ class Harness:
         return worker
 
 
-def relet_test(app: App, *, offers: tuple[str, ...] | None = None) -> Harness:
+def relet_test(
+    app: App, *, offers: tuple[str, ...] | None = None, now: datetime | None = None, errors: ErrorMode | None = None
+) -> Harness:
     """Switch the app to an in-memory store and a manual clock until the returned harness is closed.
+
+    - `now`: the time at which the clock starts, with a time zone. The default is 14 November 2023, 22:13:20 UTC.
+    - `errors`: what happens to an exception of a task, a flow's step or a hook. "report" logs it and lists it in
+      pytest's summary, "raise" raises it in the test, and "ignore" does neither. The default is the setting `test_errors`.
 
     Rolling back a transaction of Django or SQLAlchemy removes the jobs that were enqueued in it. A driver's own
     connection in `tx=` or `app.bind` is ignored, because it does not report its rollbacks.
     """
-    return Harness(app, offers=offers)
+    clock = None if now is None else ManualClock(to_at(now, name="now"))
+    return Harness(app, offers=offers, clock=clock, errors=errors)
 
 
 @contextmanager
-def inline(app: App) -> Generator[Harness]:
+def inline(app: App, *, errors: ErrorMode | None = None) -> Generator[Harness]:
     """Run each job that is enqueued inside this block immediately, in the calling thread, until it finishes.
 
     Retries and delayed jobs run at once too. Each job is still encoded and saved in an in-memory database, so its `Job`
-    handle has a state and a result.
+    handle has a state and a result. For `errors`, see `relet_test`.
     """
-    with Harness(app) as harness:
+    with Harness(app, errors=errors) as harness:
+        app._before_write = None  # The clock skips to any start time, so a hint would not help.
         previous = app._when_enqueued
         app._when_enqueued = lambda: harness.run_until_idle(skip_ahead=True)
         try:

@@ -62,15 +62,18 @@ class HookedTask(Protocol):
 class Hook:
     """One hook: a generator function, and the tasks to which it applies."""
 
-    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "tasks")
+    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "owner", "tasks")
 
-    def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
+    def __init__(
+        self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = (), owner: Around | None = None
+    ) -> None:
         """Validate the hook's generator function `fn`. Raises DefinitionError.
 
         `tasks` names the tasks to wrap. If it is empty, the hook wraps all tasks. An `around_worker` hook takes no
-        parameters, and the other kinds may take one.
+        parameters, and the other kinds may take one. `owner` learns of the errors that are only logged.
         """
         self.kind = kind
+        self.owner = owner
         self.name = getattr(fn, "__qualname__", None) or repr(fn)
         self.is_async = inspect.isasyncgenfunction(fn)
         if not self.is_async and not inspect.isgeneratorfunction(fn):
@@ -158,6 +161,8 @@ class Around:
         self.workers: list[Hook] = []
         self.steps: dict[str, StepHook] = {}
         """The hooks that wrap each attempt of a flow step, by the name of their integration, such as Sentry."""
+        self.on_error: Callable[..., None] | None = None
+        """In a test, `TaskErrors.add`. It receives the exceptions of steps and hooks, which need not fail a job."""
         self.tracing: Tracing | None = None
         """The app's tracer, which traces each job run and each request to the HTTP API.
 
@@ -173,6 +178,11 @@ class Around:
         for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
         self.steps[name] = step
+
+    def note_logged_error(self, hook_name: str, error: BaseException) -> None:
+        """Tell the test harness, if there is one, of a hook's exception that was only logged."""
+        if self.on_error is not None:
+            self.on_error(f"hook {hook_name}", error, is_logged=True)
 
     def check(self, tasks: Iterable[HookedTask]) -> None:
         """Raise DefinitionError if an async hook would wrap a synchronous task in `tasks`."""
@@ -274,6 +284,8 @@ def _log_hook_error(hook: Hook, hook_error: Exception) -> None:
         exc_info=hook_error,
         extra={"event": "hook.failed"},
     )
+    if hook.owner is not None:
+        hook.owner.note_logged_error(hook.name, hook_error)
 
 
 def _never_yielded_error(hook: Hook) -> UsageError:

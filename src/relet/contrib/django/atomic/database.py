@@ -15,6 +15,7 @@ from relet.errors import UsageError
 from relet.introspection.django import default_options, wrap_commit_hooks
 from relet.job.error_matching import is_read_only
 from relet.logs import get_logger
+from relet.store.connections.current import RUNNING
 from relet.store.db.statements import rename
 from relet.store.external_tx.application import (
     ApplicationDatabase,
@@ -196,8 +197,10 @@ def _run_commit_hook(hook: Callable[[], object]) -> None:
     """Log a hook's error. Django would skip the remaining hooks, and no retry of the task would run them."""
     try:
         hook()
-    except Exception:  # noqa: BLE001  the task has committed, whatever its hook raises
+    except Exception as error:  # noqa: BLE001  the task has committed, whatever its hook raises
         _LOG.exception("an on_commit hook has failed. The atomic task's writes are committed, so it has succeeded.")
+        if (task := getattr(RUNNING.get(None), "task", None)) is not None:
+            task._hooks.note_logged_error(f"on_commit of {task.name}", error)
 
 
 def _is_in_transaction(connection: Any) -> bool:
