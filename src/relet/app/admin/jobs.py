@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, TypedDict, TypeVar, Unpack
@@ -95,7 +96,7 @@ class Jobs(AdminNamespace):
 
     async def alist(
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
-    ) -> list[JobInfo]:
+    ) -> builtins.list[JobInfo]:
         """The async version of `list`."""
         return await self._app._threads.run(lambda: self.list(limit=limit, before=before, **query), "read")
 

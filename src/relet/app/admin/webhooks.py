@@ -8,6 +8,7 @@ app.webhooks["example.com"].test()
 
 from __future__ import annotations
 
+import builtins
 from collections.abc import Iterable
 from uuid import UUID
 
@@ -126,7 +127,7 @@ class Webhooks(Handles[WebhookHandle]):
         job: UUID | str | None = None,
         before: UUID | None = None,
         limit: int = PAGE,
-    ) -> list[Delivery]:
+    ) -> builtins.list[Delivery]:
         """Return a page of outgoing webhook messages, newest first.
 
         - `webhook`: only messages to the webhook with this name.
@@ -138,7 +139,7 @@ class Webhooks(Handles[WebhookHandle]):
         page = {"job": job, "before": before, "limit": page_size(limit), "bodies": True}
         return run_operation(self._app, webhooks.deliveries, webhook=webhook, state=state, **page).deliveries
 
-    def attempts(self, delivery_id: UUID | str) -> list[DeliveryTry]:
+    def attempts(self, delivery_id: UUID | str) -> builtins.list[DeliveryTry]:
         """List each attempt that Relet has made to deliver one webhook message, oldest first.
 
         Raises NotFound if the message does not exist.

@@ -5,6 +5,7 @@ Both are the Python interface to `relet.operations.workers`.
 
 from __future__ import annotations
 
+import builtins
 from uuid import UUID
 
 from relet.app.admin.base import AdminNamespace
@@ -41,7 +42,7 @@ class Workers(AdminNamespace):
             self._app, health.scale, queue=queue, within=exact_us(to_us(within, name="within")), slots=slots
         )
 
-    def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
+    def drain(self, worker: UUID | str, *, by: str = "") -> builtins.list[UUID]:
         """Ask a worker, by id or name, to take no new jobs, finish its running ones, and exit.
 
         The worker waits for its jobs without a limit, until a signal starts its `grace` or you call `stop`.
@@ -53,7 +54,7 @@ class Workers(AdminNamespace):
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 
-    def stop(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
+    def stop(self, worker: UUID | str, *, by: str = "") -> builtins.list[UUID]:
         """Ask a worker to requeue its running jobs and exit now. Raises NotFound if there is no such worker."""
         return run_operation(self._app, workers.stop, by, worker=worker).sessions
 
@@ -69,7 +70,7 @@ class Workers(AdminNamespace):
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 
-    def forget(self, worker: str, *, by: str = "") -> list[UUID]:
+    def forget(self, worker: str, *, by: str = "") -> builtins.list[UUID]:
         """Forget the `keep_…` settings of a retired worker, by name, so that the periods of the other workers apply.
 
         The history that only this worker wanted to keep is then deleted. The call returns the ids of all exited workers

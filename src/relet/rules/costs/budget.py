@@ -142,7 +142,7 @@ def parse_amount(text: object) -> tuple[str, str, Window]:
         raise field_error(
             "amount", f"budget {shown(text)}: the amount is zero. To stop all jobs, pause the queue instead."
         )
-    return checked, unit, window  # type: ignore[return-value]  the pattern matches only valid windows
+    return checked, unit, window  # type: ignore[return-value]  # the pattern matches only valid windows
 
 
 def _standard_spelling(text: str) -> str:
