@@ -51,6 +51,7 @@ from relet.rules.webhooks.inbound import KnownBy, Style
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.events import tee
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -82,13 +83,14 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
     def __init__(
         self,
-        url: str | None = None,
+        url: str | UrlObject | None = None,
         *,
         settings: Settings | None = None,
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop".
+        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop". SQLAlchemy's
+        `URL` object works too.
 
         Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
         `relet.toml`. The default is "sqlite:///relet.db".
@@ -493,12 +495,19 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         The worker logs what it does to the Python logger `relet`. To handle those events yourself instead, pass a
         function as `emit`.
 
-        Raises SettingsError for an invalid setting.
+        Raises SettingsError for an invalid setting, and UsageError for `burst`, which only the command offers.
         """
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers
+        from relet.work.burst import Burst
         from relet.work.worker import Worker
 
+        burst = given["burst"] = given.get("burst") or None
+        if burst is not None and not isinstance(burst, Burst):
+            raise UsageError(
+                "app.worker() and app.run() have no option burst, so no worker was started. To run all due jobs and "
+                "exit, use the command `relet worker --burst`. In a test, call relet_test(app).run_until_idle()."
+            )
         enable_own_loggers()
         emit = tee(given.pop("emit", None) or EventLogger(self._real_clock), self._dead_hooks)
         if (adapter := load_adapter(self)) is not None:

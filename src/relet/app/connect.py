@@ -28,6 +28,7 @@ from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.runtime.platform.host import node_name
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.connections.open_transactions import open_transactions
 from relet.store.external_tx.django import find_django_transaction
@@ -54,7 +55,9 @@ class ConnectionMixin:
     These timeouts pass in real time even if a test gives the app a manual clock.
     """
 
-    def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
+    def __init__(
+        self, url: str | UrlObject | None, settings: Settings | None, clock: Clock | None, ids: Ids | None
+    ) -> None:
         # This call registers Relet's `os.fork` handlers, which must happen before any thread uses the app.
         open_transactions()
         self._url = url
@@ -221,7 +224,9 @@ class StoreOverrideMixin(ConnectionMixin):
     without choosing a store.
     """
 
-    def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
+    def __init__(
+        self, url: str | UrlObject | None, settings: Settings | None, clock: Clock | None, ids: Ids | None
+    ) -> None:
         super().__init__(url, settings, clock, ids)
         self._is_overridden = False
         self._override_url: str = ""

@@ -40,6 +40,7 @@ from relet.logs import get_logger
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING
 from relet.store.external_tx.application import ApplicationDatabase, atomic_transaction
@@ -67,7 +68,9 @@ Callbacks = Sequence[tuple[Call[Any], After]]
 class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     """The part of `App` that enqueues jobs."""
 
-    def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
+    def __init__(
+        self, url: str | UrlObject | None, settings: Settings | None, clock: Clock | None, ids: Ids | None
+    ) -> None:
         TaskMixin.__init__(self)
         StoreOverrideMixin.__init__(self, url, settings, clock, ids)
         self._binding: Binding = ContextVar("relet_tx", default=None)

@@ -18,6 +18,7 @@ from relet.codec import (
     MAX_BYTES,
     MAX_INT,
     NOTHING_WRITTEN,
+    SIZE_ADVICE,
     Codec,
     decode_hook,
     decoder_type,
@@ -152,7 +153,7 @@ def _arguments_for_keys(codec: Codec, encoded: str) -> dict[str, Any]:
 def _parse_object(text: str | bytes | None, column: str, max_bytes: int = MAX_BYTES) -> dict[str, Any]:
     """Parse a column that holds a JSON object or is null. Raises PayloadError."""
     if text is not None and is_oversized(text, max_bytes):
-        advice = "store the data elsewhere and pass a reference to it"
+        advice = SIZE_ADVICE if column == "args" else "shorten it"
         refuse(f"the column {column}", "", f"it is too large, and {max_bytes:,} bytes of JSON is the limit; {advice}")
     value: object = {} if text is None else parse_json(text, f"the column {column}")
     if not isinstance(value, dict):

@@ -33,6 +33,8 @@ from relet.errors import PayloadError
 from relet.formats.textsafe import one_line, shown
 
 MAX_BYTES = 256 * 1024
+_PASS_A_REFERENCE = "store the data elsewhere and pass a reference to it"
+SIZE_ADVICE = f"{_PASS_A_REFERENCE}, or raise the setting max_payload"
 MAX_DEPTH = 100
 MIN_INT = -(2**63)
 MAX_INT = 2**63 - 1
@@ -167,6 +169,7 @@ def encode(
     sets: bool = False,
     dump_mode: int = 0,
     naive: bool = False,
+    is_limit_fixed: bool = False,
 ) -> str:
     """Validate `value` and encode it as JSON. Raises `PayloadError`.
 
@@ -175,6 +178,7 @@ def encode(
     - `sets`: sort any sets in the value.
     - `dump_mode`: which options to use for pydantic models, as an index into `DUMP_MODES`.
     - `naive`: allow datetimes without a time zone.
+    - `is_limit_fixed`: `max_bytes` does not come from the setting `max_payload`.
     """
     try:
         raw = _ENCODERS[dump_mode].encode(_sorted_sets(value, dump_mode) if sets else value)
@@ -182,7 +186,7 @@ def encode(
         validate_payload(value, subject, naive=naive)
         refuse(subject, "", _error_text(error))
     if len(raw) > max_bytes:
-        advice = "store the data elsewhere and pass a reference to it"
+        advice = _PASS_A_REFERENCE if is_limit_fixed else SIZE_ADVICE
         refuse(subject, "", f"it is {len(raw):,} bytes of JSON, and {max_bytes:,} is the limit; {advice}")
     text = raw.decode()
     if _may_violate_rules(text, scalars):

@@ -36,7 +36,16 @@ from relet.records.formatting import parse_past_time
 from relet.records.record import compact, decode_object
 from relet.rules.limits.customer import CUSTOMER, TENANT, argument, field_value
 from relet.rules.monitoring.cause import cause_key
-from relet.rules.monitoring.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
+from relet.rules.monitoring.search import (
+    FIELDS,
+    FLAG_FIELDS,
+    TIME_FIELDS,
+    VALUE_FIELDS,
+    Clause,
+    Term,
+    format_search,
+    parse_search,
+)
 from relet.rules.webhooks import webhook
 from relet.runtime.clock import FAR_FUTURE, pause
 from relet.store.port.flows import FlowFilter, FlowRow
@@ -58,6 +67,7 @@ _FAILURES = (
     Ended.CRASH,
 )
 _COLUMN_FIELDS = ("state", "queue", "task", "worker")
+_FLAG_VALUES = {"true": True, "1": True, "false": False, "0": False}
 _ABSENT = object()
 _AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*([^ -~\w]|[\"\\])", re.DOTALL)
 _NO_CLOSING_QUOTE = re.compile(r"-?\d+|true|false|null|.{100,}")
@@ -67,6 +77,7 @@ Jobs are searched as JSON text. A search for shop-7 normally looks for `shop-7"`
 numbers, `true`, `false` and `null` have no quotes, and a very long tenant name may be stored truncated.
 """
 
+Filters = TypeVar("Filters", bound=TaskFilter)
 RowPredicate = Callable[[JobRow], bool]
 SearchText = Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)]
 Argument = Annotated[str, msgspec.Meta(min_length=3, max_length=1_000)]
@@ -134,7 +145,7 @@ class JobQuery(TaskFilter):
 
     A job must match every term. Terms are alternatives if they are joined by `OR`, or if they use the same field. A
     leading minus sign excludes matching jobs. The fields are state, queue, task, customer, tenant, worker, error,
-    cause, id, unique, tag and `args.PATH`.
+    cause, id, unique, tag and `args.PATH`. A filter for a time, a duration or a flag may appear once, as in `since:2h`.
     """
     unique: SearchText | None = None
     """Match jobs that were enqueued with this unique key, such as `order:7`, including finished ones."""
@@ -208,14 +219,41 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     )
 
 
+def with_filters_from_search(params: Filters) -> Filters:
+    """Move search terms such as `since:2h` into the filters of the same name. Raises UsageError."""
+    filters: dict[str, object] = {}
+    rest: list[Clause] = []
+    for clause in parse_search(getattr(params, "search", None) or ""):
+        field, value = clause[0].field, clause[0].value
+        is_filter = field in FIELDS and field not in VALUE_FIELDS and hasattr(params, field)
+        if not is_filter or len(clause) > 1 or clause[0].excluded:
+            rest.append(clause)
+            continue
+        filters[field] = _FLAG_VALUES.get(value.lower()) if field in FLAG_FIELDS else value
+        if filters[field] is None:
+            raise UsageError(f"The search field {field} must be true or false.")
+        if getattr(params, field) not in (None, "any", filters[field]):
+            raise UsageError(f"{field} has one value in the search, and another as a filter. Give it only as a filter.")
+    return replace(params, **filters, search=format_search(rest) or None) if filters else params
+
+
 def matching_search(
     store: Store, search: str | None, job_ids: Sequence[bytes], customer: str | None = None
 ) -> set[bytes]:
     """Return the given jobs that match a search and a customer, where these are given. Raises UsageError."""
     if search is None and customer is None:
         return set(job_ids)
-    matcher = build_matcher(lambda: store, JobQuery(search=search, customer=customer))
-    return {job_id for job_id, row in store.insights.jobs_by_id(job_ids).items() if matcher.matches(row)}
+    query = with_filters_from_search(JobQuery(search=search, customer=customer))
+    for field in ("stuck", "resolved"):
+        if getattr(query, field) is not None:
+            raise UsageError(f"The search field {field} does not apply to this list. Use it in the list of jobs.")
+    matcher = build_matcher(lambda: store, query)
+    since, until = matcher.store_filter.created_after, matcher.store_filter.created_before
+    return {
+        job_id
+        for job_id, row in store.insights.jobs_by_id(job_ids).items()
+        if (since or 0) <= row.created_at and (until is None or row.created_at < until) and matcher.matches(row)
+    }
 
 
 def required_value(query: JobQuery, field: str) -> str | None:
@@ -387,7 +425,7 @@ def _check_term(term: Term) -> None:
     if term.field in FIELDS and term.field not in VALUE_FIELDS:
         raise UsageError(
             f"The search field {term.field} cannot be repeated, negated with a minus sign or joined by OR. Give it "
-            "only once, with a single value, as a separate filter."
+            "only once, with a single value."
         )
     if term.field == "state" and term.value not in list(State):
         raise UsageError(f"There is no state {term.value!r}. The states are {', '.join(State)}.")

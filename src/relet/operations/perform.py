@@ -17,6 +17,7 @@ from relet.codec import Shape, WrittenNumber, shape_of, with_plain_floats
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
 from relet.formats.redact import redact, redact_json
 from relet.formats.textsafe import clip, describe, storable
+from relet.operations.matching import with_filters_from_search
 from relet.operations.operation import AnyOperation, AuditDetails, Input, Invocation, Operation, TaskFilter
 from relet.operations.stored_names import with_full_task_names
 from relet.operations.visitor import Visitor
@@ -110,7 +111,7 @@ def perform(call: Invocation, operation: Operation[T], params: Input, reason: st
     and dry runs are not audited.
     """
     if isinstance(params, TaskFilter):
-        params = with_full_task_names(call, params)
+        params = with_full_task_names(call, with_filters_from_search(params))
     if not operation.changes or getattr(params, "dry_run", False):
         return operation.run(call, params)
     visitor = call.visitor

@@ -305,7 +305,8 @@ class ScheduleOperations:
         if situation is None:
             raise NotFound(f"The routine or schedule {name} was deleted a moment ago.")
         kind = WorkerAdvice(call.store.insights, call.loaded_tasks).kind_for(row.definition.task)
-        return WhySchedule(name, row.state, explain_schedule(replace(situation, worker_kind=kind)))
+        situation = replace(situation, worker_kind=kind, store=call.app.settings.whole_url)
+        return WhySchedule(name, row.state, explain_schedule(situation))
 
     def _history(self, call: Invocation, params: History) -> FiringPage:
         """List the past due times of a routine or schedule, with their outcomes."""

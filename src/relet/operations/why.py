@@ -35,7 +35,7 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     if task is not None and not task._spec.is_adapted and situation.max_attempts is None:
         situation = replace(situation, max_attempts=task._spec.retry.max, outage_attempts=task._spec.retry.outage)
     advice = WorkerAdvice(call.store.insights, call.loaded_tasks)
-    situation = replace(situation, worker_kind=advice.kind_for(row.task, row))
+    situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, cast
+from typing import Any, Protocol, cast
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -84,11 +84,27 @@ def _parse_text(value: object, name: str) -> str:
     return value.strip()
 
 
+class UrlObject(Protocol):
+    """SQLAlchemy's `URL`."""
+
+    def render_as_string(self, hide_password: bool = ...) -> str: ...
+
+
+def render_url(value: Any) -> object:
+    """Convert SQLAlchemy's `URL` to text, with the password that `str` would mask. Return other values unchanged."""
+    if not hasattr(value, "render_as_string"):
+        return value
+    address, separator, query = value.render_as_string(hide_password=False).partition("?")
+    if value.get_backend_name() == "sqlite":  # SQLAlchemy may percent-encode the path, which Relet reads literally.
+        address = f"{value.drivername}:///{value.database or ':memory:'}"
+    return f"{address}{separator}{query.replace('+', '%20')}"  # libpq does not read a plus as a space.
+
+
 def _parse_url(value: object, name: str) -> str:
-    if not isinstance(value, str) or one_line(value) != value:
-        raise UsageError(
-            f"{name}: the value is not a string, or contains control characters or bytes that are not valid text."
-        )
+    if not isinstance(value, str):
+        raise UsageError(f"{name}: the value is not a string or SQLAlchemy's URL, but of type {type(value).__name__}.")
+    if one_line(value) != value:
+        raise UsageError(f"{name}: the value contains control characters or bytes that are not valid text.")
     url = without_driver(_escape_password(value.strip()))
     try:
         urlsplit(url)

@@ -13,6 +13,7 @@ from typing import Any, cast
 from relet.errors import SettingsError, UsageError
 from relet.formats.textfile import decode_text_file
 from relet.runtime import cluster_file
+from relet.settings.kinds import render_url
 from relet.settings.setting import Given, Setting
 from relet.settings.table import BY_NAME, TABLE
 
@@ -44,7 +45,7 @@ def from_code(values: Mapping[str, object]) -> GivenSettings:
 
 
 def _given_settings(values: Mapping[str, object], where: str) -> Iterator[tuple[Setting, object]]:
-    return ((_setting_named(key, where), value) for key, value in values.items() if value is not None)
+    return ((_setting_named(key, where), render_url(value)) for key, value in values.items() if value is not None)
 
 
 def from_environment(env: Mapping[str, str]) -> GivenSettings:

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.codec import decode_object_exactly, refuse
+from relet.codec import SIZE_ADVICE, decode_object_exactly, refuse
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import convert_input
 from relet.web.auth import Auth
@@ -173,9 +173,10 @@ async def refuse_large_payload(request: Request, max_bytes: int, fields: Collect
         return  # The parser reports this error.
     for name, size in sizes.items():
         if size > 2 * max_bytes:
-            advice = "store the data elsewhere and pass a reference to it"
             refuse(
-                f"the request's {name}", "", f"it is {size:,} bytes of JSON, and {max_bytes:,} is the limit; {advice}"
+                f"the request's {name}",
+                "",
+                f"it is {size:,} bytes of JSON, and {max_bytes:,} is the limit; {SIZE_ADVICE}",
             )
 
 

@@ -125,7 +125,10 @@ def invalid(detail: str, errors: Sequence[Mapping[str, str]] = ()) -> HttpProble
 def too_large(max_bytes: int) -> HttpProblem:
     """Return a 413 error for a body that exceeds the size limit."""
     return HttpProblem(
-        "too-large", 413, f"The request exceeds {max_bytes:,} bytes, so nothing was done. Send a smaller request."
+        "too-large",
+        413,
+        f"The request exceeds {max_bytes:,} bytes, so nothing was done. Send a smaller request, or raise the "
+        "setting max_payload.",
     )
 
 

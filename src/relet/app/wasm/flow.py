@@ -179,7 +179,9 @@ class _FlowHost:
             if not flow_request.catch:
                 raise
             answer = {"error": str(error), "kind": type(error).__name__}
-        return encode(answer, f"the answer to {self._sandbox.name}", max_bytes=MAX_MESSAGE_BYTES).encode()
+        return encode(
+            answer, f"the answer to {self._sandbox.name}", max_bytes=MAX_MESSAGE_BYTES, is_limit_fixed=True
+        ).encode()
 
     def _call_flow_method(self, flow_request: _FlowRequest) -> Any:
         flow = self._flow

@@ -283,7 +283,8 @@ class Streams:
         self.stdout += data
         if len(self.stdout) > self._max_bytes:
             raise Trapped(
-                f"the WebAssembly module wrote more than {self._max_bytes:,} bytes to stdout, the limit of a result"
+                f"the WebAssembly module wrote more than {self._max_bytes:,} bytes to stdout, the limit of a result "
+                "(the setting max_payload)"
             )
 
     def write_stderr(self, data: bytes) -> None:

@@ -230,4 +230,4 @@ def _warn_if_no_worker(host: CommandHost, job: Job[Any], out: Output) -> None:
         start = WorkerAdvice(host.store.insights, host.app.tasks if host.app else None).worker_for(
             info.queue, info.task
         )
-        out.info(f"no worker is running for queue {info.queue}; start one: {start}")
+        out.info(f"no worker is running for queue {info.queue} on {host.settings.whole_url}; start one: {start}")

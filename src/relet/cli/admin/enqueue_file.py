@@ -12,6 +12,7 @@ import signal
 from argparse import Namespace
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import date
 from decimal import Decimal
 from inspect import Parameter, Signature
 from io import StringIO
@@ -26,6 +27,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.codec import NOTHING_WRITTEN, is_union, parse_argument_text
 from relet.errors import OutcomeUnknown, ReletError, UsageError
+from relet.formats.dates import parse_date
 from relet.formats.textfile import decode_text_file
 from relet.formats.textsafe import shown
 from relet.job.job import NewJob
@@ -362,6 +364,8 @@ class _CsvFile:
             return _BOOLEANS.get(text.lower(), text)
         if types <= {int, float, Decimal}:
             return self._number(name, text, types)
+        if types == {date} and (day := parse_date(text, name=name)):
+            return day.isoformat()
         return parse_argument_text(text, name, self._signature)
 
     def _number(self, name: str, text: str, types: set[Any]) -> object:

@@ -48,7 +48,10 @@ def configure(parser: Parser) -> None:
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     rows = host.perform(workers.ls, ended_within=args.ended or 0).workers
-    empty = "" if rows else f"no worker is running; start one: {WorkerAdvice(host.store.insights).worker_for()}"
+    empty = ""
+    if not rows:
+        start = WorkerAdvice(host.store.insights).worker_for()
+        empty = f"no worker is running on {host.settings.whole_url}; start one: {start}"
     out.records("workers", rows, columns(now), empty)
 
 

@@ -42,6 +42,7 @@ from relet.logs import get_logger
 from relet.operations.doctor.findings import Findings
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 from relet.settings.setting import Given
 
 SHUTDOWN_GRACE = "7d"
@@ -70,7 +71,7 @@ class CeleryAdapter(Adapter):
     has_loader = False
     """Whether the application has Relet's loader, so that Celery's own worker and Beat use the store too."""
 
-    def __init__(self, celery: Any, store: App | str | None) -> None:
+    def __init__(self, celery: Any, store: App | str | UrlObject | None) -> None:
         super().__init__()
         self.bridge = Bridge(celery, store)
         self.results = ResultWatcher(self.bridge)

@@ -26,6 +26,7 @@ from relet.introspection.celery import (
 )
 from relet.logs import get_logger
 from relet.runtime.forksafe import cached_property
+from relet.settings.kinds import UrlObject
 from relet.work.system.announcement import announce_worker
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
@@ -42,7 +43,7 @@ class Celery(celery.Celery):
     control_cls = "relet.contrib.celery.control:Control"
     registry_cls = "relet.contrib.celery.atomic:TaskRegistry"
 
-    def __init__(self, *args: Any, relet: App | str | None = None, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, relet: App | str | UrlObject | None = None, **kwargs: Any) -> None:
         self._relet_adapter = CeleryAdapter(self, relet)
         cast("Any", super()).__init__(*args, **kwargs)
         restore_django_task_class(self)

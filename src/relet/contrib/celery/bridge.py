@@ -25,6 +25,7 @@ from relet.introspection.test_runners import is_unittest_on_stack
 from relet.job.job import NewJob
 from relet.runtime.clock import DAY, FAR_PAST, HOUR, SECOND, pause
 from relet.runtime.forksafe import ProcessLock, cached_property
+from relet.settings.kinds import UrlObject
 from relet.store.connections.current import RUNNING
 from relet.store.db.db_connection import SqlScript
 from relet.store.external_tx.application import atomic_transaction
@@ -47,7 +48,7 @@ OUTAGE_WAIT_US = ContextVar("relet_celery_outage_wait", default=0)
 class Bridge:
     """Joins one Celery application to one Relet app."""
 
-    def __init__(self, celery: Any, store: App | str | None) -> None:
+    def __init__(self, celery: Any, store: App | str | UrlObject | None) -> None:
         self.celery = celery
         self.store = store
         self._retention = FAR_PAST, 0
@@ -74,7 +75,7 @@ class Bridge:
         return self.app
 
     def _new_app(self) -> App:
-        return App(cast("str | None", self.store))
+        return App(cast("str | UrlObject | None", self.store))
 
     def _given_app(self) -> App | None:
         if isinstance(self.store, App):

@@ -18,6 +18,7 @@ from relet.errors import SettingsError, UsageError
 from relet.formats.cron import zone_of
 from relet.formats.suggest import nearest
 from relet.settings import Settings
+from relet.settings.kinds import render_url
 from relet.settings.setting import Given
 from relet.settings.table import BY_NAME
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
@@ -83,7 +84,9 @@ def _read_relet_setting() -> dict[str, Any]:
     if not isinstance(setting, Mapping):
         raise SettingsError('settings.RELET is not a dictionary. Write, for example, RELET = {"database": "default"}.')
     items = cast("Mapping[object, Any]", setting).items()
-    configured = {str(key).lower(): value for key, value in items if value not in (None, "")}
+    configured: dict[str, Any] = {
+        str(key).lower(): render_url(value) for key, value in items if value not in (None, "")
+    }
     known = (*_DJANGO_ONLY_KEYS, *BY_NAME)
     for key in configured.keys() - known:
         suggestion = nearest(key, known)

@@ -208,7 +208,9 @@ def checked_url(url: str) -> str:
 
 def url_problem(url: str) -> str | None:
     """Return why messages cannot be sent to this URL, or None if they can."""
-    if not isinstance(url, str) or not url.isascii() or not url.isprintable() or " " in url:  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+    if not isinstance(url, str):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+        return f"it is of type {type(url).__name__}, and not text. Pass str(url)"
+    if not url.isascii() or not url.isprintable() or " " in url:
         return "it is not ASCII text, or contains spaces or control characters"
     if len(url) > URL_CHARS:
         return f"it is longer than {URL_CHARS} characters"

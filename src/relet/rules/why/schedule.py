@@ -29,7 +29,7 @@ from relet.rules.why.limited import (
     explain_keyed_limit,
     explain_queue_limit,
 )
-from relet.rules.why.words import WorkerKind, ago, format_time, in_parentheses, listed, worker_to_start
+from relet.rules.why.words import WorkerKind, ago, format_time, in_parentheses, listed, no_worker_on, worker_to_start
 
 
 class ScheduleDependency(msgspec.Struct, frozen=True):
@@ -56,6 +56,8 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     now: int
     progress: ScheduleProgress
     worker_kind: WorkerKind = WorkerKind.RELET
+    store: str = ""
+    """The store's URL, without secrets."""
     unreadable: str = ""
     dormant: bool = False
     disabled: Pause | None = None
@@ -171,7 +173,8 @@ def _by_whom_and_since(situation: ScheduleSituation, pause: Pause) -> str:
 def _explain_no_workers(situation: ScheduleSituation) -> Iterator[str]:
     if not situation.workers:
         start = worker_to_start(situation.worker_kind, situation.schedule.queue, situation.schedule.task)
-        yield f"No worker is running to fire {one_line(situation.schedule.name)} or run its jobs. Start one: {start}"
+        name = one_line(situation.schedule.name)
+        yield f"{no_worker_on(situation.store)} to fire {name} or run its jobs. Start one: {start}"
 
 
 # ── dependencies and unfinished runs ──

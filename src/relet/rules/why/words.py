@@ -58,3 +58,8 @@ def worker_to_start(kind: WorkerKind, queue: str = "", task: str = "") -> str:
     if kind is WorkerKind.REMOTE:
         return f"a remote worker for {one_line(task)}"
     return f"your Celery worker for queue {one_line(queue)}" if queue else "your Celery worker"
+
+
+def no_worker_on(store: str) -> str:
+    """Begin the sentence that no worker is running. It names the store, because the user's worker may use another."""
+    return f"No worker is running on {store}" if store else "No worker is running"

@@ -21,6 +21,7 @@ from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, warn
 from relet.runtime.clock import SECOND, Clock, SystemClock, pause
 from relet.runtime.threads import Thread
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 from relet.store.port.alerts import BEAT_RECORD_US
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ class HostedAdapter(CeleryAdapter):
 
     has_loader = True
 
-    def __init__(self, celery: Any, store: App | str | None) -> None:
+    def __init__(self, celery: Any, store: App | str | UrlObject | None) -> None:
         super().__init__(celery, store)
         self.step: ReletStep | None = None
         """The boot step, if this process is Celery's worker or one of its children."""

@@ -13,6 +13,7 @@ from relet.contrib.celery.hosted.step import ReletStep
 from relet.contrib.celery.hosted.transport import connect
 from relet.introspection.celery import add_base, control_being_created, kombu, redirect_connections, task_registry
 from relet.runtime.forksafe import cached_property
+from relet.settings.kinds import UrlObject
 
 
 def switch_over(app: Any) -> None:
@@ -33,7 +34,7 @@ def switch_over(app: Any) -> None:
 class HostedCelery(Celery):
     """The class that `Loader` gives to an application. Its connections for reading lead to Relet too."""
 
-    def join_relet(self, store: App | str | None, declared_class: type) -> None:
+    def join_relet(self, store: App | str | UrlObject | None, declared_class: type) -> None:
         """Take the place of the constructor, which has run before the application had this class."""
         self._declared_class = declared_class
         self._relet_adapter = HostedAdapter(self, store)
