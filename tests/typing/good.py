@@ -181,3 +181,15 @@ async def record(order_id: int) -> int:
 
 
 assert_type(record.enqueue(7), Job[int])
+
+
+async def administration() -> None:
+    """A method named `list` must not hide the builtin from the methods below it."""
+    assert_type(await app.jobs.alist(), list[JobInfo])
+    assert_type(await app.dead.alist(), list[DeadJob])
+    assert_type([cause.task for cause in app.dead.causes()], list[str])
+    assert_type([delivery.id for delivery in app.webhooks.deliveries()], list[UUID])
+
+
+with relet_test(App(create_engine("sqlite://").url), now=datetime.now(UTC), errors="raise"):
+    Snooze(datetime.now(UTC))

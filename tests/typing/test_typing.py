@@ -1,5 +1,7 @@
 """Pyright and mypy in strict mode accept correct user code, and find every planted type error."""
 
+import ast
+import builtins
 import json
 import os
 import subprocess
@@ -54,3 +56,16 @@ def test_type_checker_accepts_correct_code_and_reports_every_deliberate_error(ch
     planted = {number for number, line in enumerate(lines, 1) if line.endswith("# wrong")}
     assert len(planted) >= 20
     assert checker() == {BAD: planted}
+
+
+@pytest.mark.slow
+def test_no_annotation_names_a_builtin_that_an_earlier_method_hides() -> None:
+    """Mypy would take the method for the type, and report that only in the user's program."""
+    for path in (ROOT / "src/relet").rglob("*.py"):
+        for cls in (node for node in ast.parse(path.read_text("utf-8")).body if isinstance(node, ast.ClassDef)):
+            hidden: set[str] = set()
+            for method in (node for node in cls.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)):
+                signature = [*ast.walk(method.args), *ast.walk(method.returns or method.args)]
+                names = {node.id for node in signature if isinstance(node, ast.Name)}
+                assert not names & hidden, f"{path}:{method.lineno}"
+                hidden |= {method.name} & vars(builtins).keys()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterator
+from datetime import date
 from pathlib import Path
 from typing import Any
 
@@ -192,3 +193,32 @@ def test_csv_reads_postgresql_booleans_and_warns_of_a_column_that_changes_type()
     assert [row.arguments["paid"] for row in rows] == [True, False, False]
     (note,) = notes
     assert "postcode is read as a number on line 2 and text on line 3" in note
+
+
+def read_date(cell: str) -> enqueue_file.Row:
+    def remind(day: date | None, label: str) -> None: ...
+
+    (row,) = read_rows(f"day;label\n{cell};{cell}", Codec.for_function(remind, task="remind").signature, (), print)
+    return row
+
+
+def test_date_may_be_written_as_people_do() -> None:
+    for cell in (
+        "2030-01-25",
+        "2030/01/25",
+        "25 Jan 2030",
+        "25.01.2030",
+        "25-JAN-2030",
+        "January 25, 2030",
+        "1/25/2030",
+    ):
+        assert read_date(cell).arguments == {"day": "2030-01-25", "label": cell}
+    assert read_date("3.4.2030").arguments["day"] == "2030-04-03"
+
+
+def test_ambiguous_or_impossible_date_is_refused() -> None:
+    assert "Write 2030-03-04 or 2030-04-03" in read_date("03/04/2030").problem
+    for cell in ("03/04/2030", "3-4-2030", "25.01.30"):
+        assert "ambiguous" in read_date(cell).problem
+    for cell in ("30.02.2030", "01.25.2030", "25 Foo 2030", "13/13/2030"):
+        assert "not a valid date" in read_date(cell).problem

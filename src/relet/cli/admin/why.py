@@ -42,7 +42,7 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
     name = args.id.strip()
     explanation = look_up(
         host.store,
-        lambda: _explain_schedule(host.store, name) or _explain_name(host, name) or _explain_job(host, args.id),
+        lambda: _explain_schedule(host, name) or _explain_name(host, name) or _explain_job(host, args.id),
     )
     out.record(
         explanation,
@@ -51,7 +51,8 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
     host.print_store_url()
 
 
-def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
+def _explain_schedule(host: CommandHost, name: str) -> Mapping[str, Any] | None:
+    store = host.store
     row = store.insights.schedule(name)
     if row is None and "." not in name and (routine := routine_of_function(store, name)):
         if name in stored_names(store)["queue"]:
@@ -61,7 +62,9 @@ def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
     facts = store.insights.why_schedule(name)
     if row is None or facts is None:
         return None
-    facts = replace(facts, worker_kind=WorkerAdvice(store.insights).kind_for(facts.schedule.task))
+    facts = replace(
+        facts, worker_kind=WorkerAdvice(store.insights).kind_for(facts.schedule.task), store=host.settings.whole_url
+    )
     explanation = to_output(WhySchedule(name, row.state, explain_schedule(facts)))
     return {facts.schedule.kind.value: name, "state": explanation["state"], "why": explanation["why"]}
 

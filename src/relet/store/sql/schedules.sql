@@ -7,7 +7,7 @@ insert into relet.schedule (name, kind, mode, definition, max_failures, changed_
                             disabled_at, disabled_by, disable_reason, untold,
                             settled_until, next_at, missed, seen, successes, failures, declared_enabled, code_disabled_at)
 values (:schedule, :kind, :mode, :definition, :max_failures, :by, relet.now_us(), 1,
-        nullif(cast(:disabled_at as bigint), 0), case when :reason <> '' then :by end,
+        nullif(:disabled_at, 0), case when :reason <> '' then :by end,
         case when :reason <> '' then :reason end, 0, :settled_at, :next_at, 0, '{}', 0, 0, :declared_enabled, :disabled_at)
 on conflict do nothing;
 
