@@ -100,7 +100,7 @@ def test_snooze_waits_until_an_http_date(app: App) -> None:
 def test_search_takes_times_and_flags(app: App, bed: Bed) -> None:
     @app.task(name="order")
     def order(flow: Flow, name: str) -> None:
-        flow.step("check", lambda: 1)
+        flow.step(lambda: 1, name="check")
         raise Reject
 
     with BedHarness(app, bed) as t:

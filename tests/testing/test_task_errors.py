@@ -14,7 +14,7 @@ from relet.errors import UsageError
 from relet.testing import relet_test
 
 
-def bug(*_: object) -> None:
+def bug(_letter: object = None) -> None:
     raise KeyError("planted")
 
 
@@ -31,11 +31,11 @@ def flow_body(flow: Flow, n: int) -> None:
 
 
 def step(flow: Flow, n: int) -> None:
-    flow.step("pay", bug)
+    flow.step(bug, name="pay")
 
 
 async def async_step(flow: AsyncFlow, n: int) -> None:
-    await flow.step("pay", bug)
+    await flow.step(bug, name="pay")
 
 
 def chunk(items: list[int]) -> None:
@@ -102,7 +102,7 @@ def test_simulated_faults_raise_the_error_too(app: App, method: str) -> None:
 def test_simulated_crash_is_not_an_error(app: App) -> None:
     @app.task(name="sound")
     def sound(flow: Flow) -> int:
-        return flow.step("one", lambda: 1) + flow.step("two", lambda: 2)
+        return flow.step(lambda: 1, name="one") + flow.step(lambda: 2, name="two")
 
     with relet_test(app, errors="raise") as t:
         assert t.crash_everywhere(sound) > 1

@@ -224,9 +224,9 @@ def with_filters_from_search(params: Filters) -> Filters:
     filters: dict[str, object] = {}
     rest: list[Clause] = []
     for clause in parse_search(getattr(params, "search", None) or ""):
-        field, value = clause[0].field, clause[0].value
+        field, value, is_excluded, _ = clause[0]
         is_filter = field in FIELDS and field not in VALUE_FIELDS and hasattr(params, field)
-        if not is_filter or len(clause) > 1 or clause[0].excluded:
+        if not is_filter or len(clause) > 1 or is_excluded:
             rest.append(clause)
             continue
         filters[field] = _FLAG_VALUES.get(value.lower()) if field in FLAG_FIELDS else value
