@@ -499,11 +499,10 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         """
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers
-        from relet.work.burst import Burst
         from relet.work.worker import Worker
 
         burst = given["burst"] = given.get("burst") or None
-        if burst is not None and not isinstance(burst, Burst):
+        if isinstance(burst, int | str):  # The command passes an object that holds the state of its burst.
             raise UsageError(
                 "app.worker() and app.run() have no option burst, so no worker was started. To run all due jobs and "
                 "exit, use the command `relet worker --burst`. In a test, call relet_test(app).run_until_idle()."

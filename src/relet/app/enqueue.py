@@ -82,8 +82,6 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         """The routines whose runs must not overlap, by the name of their task, until a warning has named them."""
         self._when_enqueued: Callable[[], object] | None = None
         """A callback that runs after each enqueue. `app.inline()` sets it in tests to run the new jobs immediately."""
-        self._before_write: Callable[[Sequence[NewJob]], None] | None = None
-        """A callback with which the test harness inspects new jobs."""
         self.prices.of_settings = lambda: self.settings.prices
         if settings is not None:
             self._on_settings_changed(settings)
@@ -353,8 +351,8 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         jobs = after_running_job(jobs, self.tasks, self._warned_of_dropped_call)
         if self._routines_to_warn_of:
             self._warn_of_overlap(jobs)
-        if self._before_write is not None:
-            self._before_write(jobs)
+        if self._hooks.before_write is not None:
+            self._hooks.before_write(jobs)
         return run_enqueue_hooks(self._hooks.enqueues, jobs) if self._hooks.enqueues else nullcontext((jobs, None))
 
     def _warn_of_overlap(self, jobs: Sequence[NewJob]) -> None:

@@ -83,13 +83,13 @@ class Harness:
     @contextmanager
     def _watching_app(self) -> Generator[None]:
         app = self.app
-        previous = app._hooks.on_error, app._before_write
+        previous = app._hooks.on_error, app._hooks.before_write
         app._hooks.on_error = self._errors.add
-        app._before_write = self._hint_at_real_clock
+        app._hooks.before_write = self._hint_at_real_clock
         try:
             yield
         finally:
-            app._hooks.on_error, app._before_write = previous
+            app._hooks.on_error, app._hooks.before_write = previous
             self._errors.report()
 
     def _hint_at_real_clock(self, jobs: Sequence[NewJob]) -> None:
@@ -600,7 +600,7 @@ def inline(app: App, *, errors: ErrorMode | None = None) -> Generator[Harness]:
     handle has a state and a result. For `errors`, see `relet_test`.
     """
     with Harness(app, errors=errors) as harness:
-        app._before_write = None  # The clock skips to any start time, so a hint would not help.
+        app._hooks.before_write = None  # The clock skips to any start time, so a hint would not help.
         previous = app._when_enqueued
         app._when_enqueued = lambda: harness.run_until_idle(skip_ahead=True)
         try:

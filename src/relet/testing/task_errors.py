@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
-from traceback import walk_tb
 from typing import Literal, NamedTuple, get_args
 
 from relet.errors import UsageError
 from relet.formats.redact import redact
 from relet.formats.textsafe import stack_of
+from relet.introspection.frames import traceback_lines
 from relet.job.error_matching import is_final_flow_error
 from relet.logs import get_logger
 
@@ -67,8 +67,7 @@ class TaskErrors:
         """Log the noted exceptions and pass them to pytest's summary, once for each line that raises."""
         failures, self._pending = self._pending, []
         for subject, error, is_logged in failures:
-            lines = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
-            cause = f"{subject} {type(error).__qualname__} {lines[-1:]}"
+            cause = f"{subject} {type(error).__qualname__} {traceback_lines(error)[-1:]}"
             if cause in self._reported:
                 continue
             self._reported.add(cause)

@@ -161,6 +161,8 @@ class Around:
         self.workers: list[Hook] = []
         self.steps: dict[str, StepHook] = {}
         """The hooks that wrap each attempt of a flow step, by the name of their integration, such as Sentry."""
+        self.before_write: Callable[[Sequence[NewJob]], None] | None = None
+        """A callback with which the test harness inspects new jobs."""
         self.on_error: Callable[..., None] | None = None
         """In a test, `TaskErrors.add`. It receives the exceptions of steps and hooks, which need not fail a job."""
         self.tracing: Tracing | None = None
