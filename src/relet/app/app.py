@@ -46,11 +46,12 @@ from relet.rules.limits.breaker import Breaker, call_breaker, queue_breaker
 from relet.rules.limits.limits import max_wait_of, rule_of, tenant_of, weight_of
 from relet.rules.limits.queue_declaration import QueueDeclaration
 from relet.rules.monitoring.uptime import OBJECTIVE
-from relet.rules.schedules.schedule import ScheduleKind
+from relet.rules.schedules.schedule import Mode, ScheduleKind
 from relet.rules.webhooks.inbound import KnownBy, Style
 from relet.runtime.clock import Clock, Ids
 from relet.runtime.events import tee
 from relet.settings import Settings
+from relet.settings.kinds import UrlObject
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
@@ -82,13 +83,14 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
     def __init__(
         self,
-        url: str | None = None,
+        url: str | UrlObject | None = None,
         *,
         settings: Settings | None = None,
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop".
+        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop". SQLAlchemy's
+        `URL` object works too.
 
         Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
         `relet.toml`. The default is "sqlite:///relet.db".
@@ -326,6 +328,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
                 f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
         self._declared_schedules[definition.name] = definition
+        if definition.overlap != "allow" and definition.mode is not Mode.CONTINUOUS:
+            self._routines_to_warn_of[task.name] = definition.name
         return task
 
     def _needs_own_task_name(self, fn: Callable[..., Any], routine: str | None) -> bool:
@@ -491,12 +495,18 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         The worker logs what it does to the Python logger `relet`. To handle those events yourself instead, pass a
         function as `emit`.
 
-        Raises SettingsError for an invalid setting.
+        Raises SettingsError for an invalid setting, and UsageError for `burst`, which only the command offers.
         """
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers
         from relet.work.worker import Worker
 
+        burst = given["burst"] = given.get("burst") or None
+        if isinstance(burst, int | str):  # The command passes an object that holds the state of its burst.
+            raise UsageError(
+                "app.worker() and app.run() have no option burst, so no worker was started. To run all due jobs and "
+                "exit, use the command `relet worker --burst`. In a test, call relet_test(app).run_until_idle()."
+            )
         enable_own_loggers()
         emit = tee(given.pop("emit", None) or EventLogger(self._real_clock), self._dead_hooks)
         if (adapter := load_adapter(self)) is not None:
@@ -537,13 +547,13 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts, emit=emit
         ).asgi
 
-    def inline(self) -> AbstractContextManager[Harness]:
+    def inline(self, *, errors: Literal["report", "raise", "ignore"] | None = None) -> AbstractContextManager[Harness]:
         """For tests: within a `with app.inline():` block, each job runs to completion as soon as it is enqueued. See
         `relet.testing.inline`.
         """
         from relet.testing import inline
 
-        return inline(self)
+        return inline(self, errors=errors)
 
     def __repr__(self) -> str:
         return f"<App of {len(self.tasks)} tasks>"

@@ -63,15 +63,21 @@ class HookedTask(Protocol):
 class Hook:
     """One hook: a generator function, and the tasks to which it applies."""
 
-    __slots__ = ("_fn", "_takes_argument", "is_async", "is_required", "kind", "name", "registered_in", "tasks")
+    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "owner", "registered_in", "tasks")
 
-    def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
+    def __init__(
+        self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = (), owner: Around | None = None
+    ) -> None:
         """Validate the hook's generator function `fn`. Raises DefinitionError.
 
         `tasks` names the tasks to wrap. If it is empty, the hook wraps all tasks. An `around_worker` hook takes no
         parameters, and the other kinds may take one.
+
+        A hook that the application registers has an `owner`, which learns of the errors that are only logged. Relet's own
+        hooks have none, and a child process need not load them.
         """
         self.kind = kind
+        self.owner = owner
         self.name = getattr(fn, "__qualname__", None) or repr(fn)
         self.is_async = inspect.isasyncgenfunction(fn)
         if not self.is_async and not inspect.isgeneratorfunction(fn):
@@ -101,18 +107,8 @@ class Hook:
         self._fn = fn
         self._takes_argument = bool(required)
         self.tasks = frozenset(tasks)
-        self.registered_in = ""
+        self.registered_in = "" if owner is None else next(iter(importing_modules()), "")
         """The module whose import has registered the hook, or "" if a script or a later call has."""
-        self.is_required = False
-        """Whether every child process of a worker needs the hook. Relet's own setup for certain tasks is optional."""
-
-    @classmethod
-    def of_application(cls, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> Hook:
-        """Create a hook that the application is registering now, and remember from where a child process can load it."""
-        hook = cls(fn, kind, tasks)
-        hook.registered_in = next(iter(importing_modules()), "")
-        hook.is_required = True
-        return hook
 
     @property
     def key(self) -> str:
@@ -181,6 +177,10 @@ class Around:
         self.workers: list[Hook] = []
         self.steps: dict[str, StepHook] = {}
         """The hooks that wrap each attempt of a flow step, by the name of their integration, such as Sentry."""
+        self.before_write: Callable[[Sequence[NewJob]], None] | None = None
+        """A callback with which the test harness inspects new jobs."""
+        self.on_error: Callable[..., None] | None = None
+        """In a test, `TaskErrors.add`. It receives the exceptions of steps and hooks, which need not fail a job."""
         self.tracing: Tracing | None = None
         """The app's tracer, which traces each job run and each request to the HTTP API.
 
@@ -199,11 +199,16 @@ class Around:
         by postponing the job (`Snooze`).
         """
         for hooks, hook in (
-            (self.enqueues, Hook.of_application(enqueue, "enqueue")),
-            (self.runs, Hook.of_application(run, "run")),
+            (self.enqueues, Hook(enqueue, "enqueue", owner=self)),
+            (self.runs, Hook(run, "run", owner=self)),
         ):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
         self.steps[name] = step
+
+    def note_logged_error(self, hook_name: str, error: BaseException) -> None:
+        """Tell the test harness, if there is one, of a hook's exception that was only logged."""
+        if self.on_error is not None:
+            self.on_error(f"hook {hook_name}", error, is_logged=True)
 
     def check(self, tasks: Iterable[HookedTask]) -> None:
         """Raise DefinitionError if an async hook would wrap a synchronous task in `tasks`."""
@@ -305,6 +310,8 @@ def _log_hook_error(hook: Hook, hook_error: Exception) -> None:
         exc_info=hook_error,
         extra={"event": "hook.failed"},
     )
+    if hook.owner is not None:
+        hook.owner.note_logged_error(hook.name, hook_error)
 
 
 def _never_yielded_error(hook: Hook) -> UsageError:
@@ -432,7 +439,7 @@ def set_tracing(around: Around, tracing: Tracing | None) -> None:
             enqueue._jobs = traced_jobs
             yield
 
-    hook = Hook.of_application(getattr(tracing, "around_enqueue", call_sending), "enqueue")
+    hook = Hook(getattr(tracing, "around_enqueue", call_sending), "enqueue", owner=around)
     hook.name = _TRACING
     around.enqueues.insert(0, hook)
     if around_step := getattr(tracing, "around_step", None):

@@ -42,7 +42,7 @@ class WorkerHooks:
 
     def __init__(self, around: Around, emit: Emitter) -> None:
         """Call this in the thread that starts the worker."""
-        hooks = [hook for hook in around.all() if hook.is_required]
+        hooks = [hook for hook in around.all() if hook.owner is not None]
         modules = dict.fromkeys([around.app_module, *(hook.registered_in for hook in hooks)])
         scripts = {"", *importing_modules()}  # A module whose import starts the worker must not run again.
         self.source = AppSource(tuple(name for name in modules if name not in scripts), _keys(hooks))
