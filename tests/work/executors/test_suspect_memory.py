@@ -189,11 +189,16 @@ def test_job_for_which_no_child_fits_starts_anyway_in_the_end(box):
     assert not box.begin(memory_postponements=MAX_POSTPONEMENTS).killed
 
 
-def test_job_that_has_used_its_postponements_is_still_ended_for_its_own_growth(box):
-    box.grow("neighbour", 500)
-    child = box.begin(memory_postponements=MAX_POSTPONEMENTS)
+@pytest.mark.parametrize(
+    ("neighbour", "postponements", "ended"), [(300, 6, Ended.CRASH), (600, 6, Ended.SNOOZE), (600, 12, Ended.CRASH)]
+)
+def test_growing_job_is_charged_in_the_end_but_much_later_beside_a_larger_neighbour(
+    box, neighbour, postponements, ended
+):
+    box.grow("neighbour", neighbour)
+    child = box.begin(memory_postponements=postponements)
     box.fill(child)
-    assert box.exit(child).ended is Ended.CRASH
+    assert box.exit(child).ended is ended
 
 
 def test_job_that_must_not_repeat_is_not_ended_for_a_neighbour(box):

@@ -30,6 +30,8 @@ CROWDED = 0.8
 MAX_POSTPONEMENTS = 6
 FIRST_POSTPONEMENT_US = 5 * SECOND
 """Each postponement is twice as long as the one before, so together they last about five minutes."""
+MAX_POSTPONEMENTS_IF_CROWDED_OUT = 12
+"""The limit for a job that uses up the last memory, but less than its neighbours. It amounts to about six hours."""
 MAX_WAITS_IN_LINE = 120
 """How often a job waits for other suspects before that counts as a postponement. It amounts to about an hour."""
 
@@ -206,19 +208,23 @@ class SuspectMemory:
         rise_bytes = self._used_bytes - suspect.earlier.container_bytes
         return suspect.growth_bytes > MARGIN * limit_bytes and 2 * suspect.recent_growth_bytes > rise_bytes
 
-    def _had_enough_room(self, suspect: _Suspect, limit_bytes: int) -> bool:
-        """Return whether the job had nearly all the memory that it could expect in a later run."""
-        others = [each for each in self._suspects.values() if each is not suspect]
-        if sum(each.own_bytes or each.expected_bytes for each in others) > MARGIN * limit_bytes:
-            return False
+    def _is_to_blame(self, suspect: _Suspect, limit_bytes: int) -> bool:
+        """Return whether to charge a crash to the job that has caused a shortage, instead of trying it with more room."""
+        postponements = suspect.run.options.memory_postponements
+        if not suspect.may_repeat or postponements >= MAX_POSTPONEMENTS_IF_CROWDED_OUT:
+            return True
         neighbours_bytes = self._used_bytes - suspect.own_bytes - self._worker_bytes
-        return 4 * neighbours_bytes < suspect.growth_bytes
+        if postponements >= MAX_POSTPONEMENTS:
+            return neighbours_bytes < suspect.growth_bytes
+        others = [each for each in self._suspects.values() if each is not suspect]
+        is_only_suspect = sum(each.own_bytes or each.expected_bytes for each in others) < MARGIN * limit_bytes
+        return is_only_suspect and 4 * neighbours_bytes < suspect.growth_bytes
 
     def _outcome(self, suspect: _Suspect, limit_bytes: int, *, is_cause: bool) -> Outcome:
         error = f"its process was killed, because the container was about to run out of memory ({size(limit_bytes)})"
         if is_cause:
             error += f". The job had grown by {size(suspect.growth_bytes)}"
-        if is_cause and (not suspect.can_be_postponed or self._had_enough_room(suspect, limit_bytes)):
+        if is_cause and self._is_to_blame(suspect, limit_bytes):
             return Outcome(Ended.CRASH, error=f"{error}. Make it use less, or raise the limit")
         needed_bytes = suspect.own_bytes + round(MARGIN * limit_bytes)
         return self._postpone(suspect.run, error, max(needed_bytes, suspect.run.options.memory_needed_bytes))
