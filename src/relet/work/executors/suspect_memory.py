@@ -225,7 +225,8 @@ class SuspectMemory:
         if is_cause:
             error += f". The job had grown by {size(suspect.growth_bytes)}"
         if is_cause and self._is_to_blame(suspect, limit_bytes):
-            return Outcome(Ended.CRASH, error=f"{error}. Make it use less, or raise the limit")
+            overhead = f"its imports take another {size(suspect.import_bytes)}"
+            return Outcome(Ended.CRASH, error=f"{error}, and {overhead}. Make it use less, or raise the limit")
         needed_bytes = suspect.own_bytes + round(MARGIN * limit_bytes)
         return self._postpone(suspect.run, error, max(needed_bytes, suspect.run.options.memory_needed_bytes))
 
