@@ -14,10 +14,10 @@ from msgspec.structs import replace
 
 from relet.job.outcome import Ended, Outcome
 from relet.records.formatting import size
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import SECOND, jitter
 from relet.runtime.events import Emitter
 from relet.runtime.platform.memory import MemoryLimit, find_memory_limit, process_bytes
-from relet.work.executors.child_process import ChildProcess, start_retry_us
+from relet.work.executors.child_process import ChildProcess
 from relet.work.executors.guard import descendants
 from relet.work.runs.run import Run
 from relet.work.system.task_lookup import adapter_of_task
@@ -32,8 +32,10 @@ FIRST_POSTPONEMENT_US = 5 * SECOND
 """Each postponement is twice as long as the one before, so together they last about five minutes."""
 MAX_POSTPONEMENTS_IF_CROWDED_OUT = 12
 """The limit for a job that uses up the last memory, but less than its neighbours. It amounts to about six hours."""
-MAX_WAITS_IN_LINE = 120
-"""How often a job waits for other suspects before that counts as a postponement. It amounts to about an hour."""
+WAIT_IN_LINE_US = 2 * SECOND
+"""How much longer a job waits each time that other suspects have the memory."""
+MAX_WAITS_IN_LINE = 200
+"""How often a job waits in that way before it counts as a postponement. It amounts to about eleven hours."""
 
 MIN_POLL_MS = 10
 MAX_POLL_MS = 250
@@ -124,12 +126,15 @@ class SuspectMemory:
         used_bytes = limit.used_bytes()
         reserved_bytes = sum(max(0, each.expected_bytes - each.own_bytes) for each in self._suspects.values())
         needed_bytes = self._expected_bytes(run, is_forked=is_forked)
-        allowed_share = CROWDED if self._suspects else 1 - MARGIN
+        has_line = any(each.run.pace is None for each in self._suspects.values())  # A continuous job never ends.
+        allowed_share = CROWDED if has_line else 1 - MARGIN
         if used_bytes + reserved_bytes + needed_bytes <= allowed_share * limit.limit_bytes:
             return None
-        if self._suspects and run.options.false_starts < MAX_WAITS_IN_LINE:
+        if has_line and run.options.false_starts < MAX_WAITS_IN_LINE:
+            # Jobs that came back together would leave the memory unused in between.
+            delay_us = round(WAIT_IN_LINE_US * (run.options.false_starts + 1) * (0.5 + jitter().random()))
             error = "it waits for the memory that other isolated jobs are using"
-            return Outcome(Ended.SNOOZE, error=error, delay_us=start_retry_us(run), started=False)
+            return Outcome(Ended.SNOOZE, error=error, delay_us=delay_us, started=False)
         error = (
             f"its process needs about {size(needed_bytes)} of memory, and the container already uses "
             f"{size(used_bytes)} of its {size(limit.limit_bytes)}"
