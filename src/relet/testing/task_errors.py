@@ -28,12 +28,16 @@ class TaskErrors:
     """Collects the exceptions of a run, and reports or raises them once its outcome is stored."""
 
     def __init__(self, mode: str) -> None:
-        if mode not in get_args(ErrorMode):
-            raise UsageError(f'errors={mode!r} is not valid. Give "report", "raise" or "ignore".')
-        self._mode = mode
+        self.set_mode(mode)
         self._pending: list[_Failure] = []
         self._reported: set[str] = set()
         self._depth = 0
+
+    def set_mode(self, mode: str) -> None:
+        """Choose what happens to further exceptions. Raises UsageError for an unknown mode."""
+        if mode not in get_args(ErrorMode):
+            raise UsageError(f'errors={mode!r} is not valid. Give "report", "raise" or "ignore".')
+        self._mode = mode
 
     def add(self, subject: str, error: BaseException, *, is_logged: bool = False) -> None:
         """Note an exception, unless it only repeats the failure of a step or of another item of the same chunk."""

@@ -64,6 +64,20 @@ class InlineTests(TestCase):
         assert result == await tasks.divide.aget_result(result.id)
 
 
+class TaskErrors(TestCase):
+    def test_exception_is_logged_by_default(self):
+        with self.assertLogs("relet.testing") as log:
+            finished(tasks.divide.enqueue(1, 0))
+        assert "ZeroDivisionError" in log.output[0]
+
+    def test_one_test_can_raise_or_ignore_exceptions(self):
+        tasks.divide.enqueue(1, 0)
+        with pytest.raises(ZeroDivisionError):
+            jobs_of_test(errors="raise").run_until_idle()
+        jobs_of_test(errors="ignore")
+        assert finished(tasks.divide.enqueue(1, 0)).status == "FAILED"
+
+
 class Options(TestCase):
     def test_retry_option_of_the_backend_overrides_the_default_of_one_attempt(self):
         assert finished(tasks.fail_without_policy.enqueue()).attempts == 3

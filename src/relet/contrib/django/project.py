@@ -27,6 +27,7 @@ from relet.store.port.values import Enqueued
 
 if TYPE_CHECKING:
     from relet.contrib.django.testing import ProjectHarness
+    from relet.testing.task_errors import ErrorMode
     from relet.work.worker import Worker
 
 
@@ -141,8 +142,10 @@ class ProjectApp(App):
 app = ProjectApp()
 
 
-def jobs_of_test() -> ProjectHarness:
+def jobs_of_test(*, errors: ErrorMode | None = None) -> ProjectHarness:
     """Return the harness that holds the jobs of the running test, as in `jobs_of_test().run_until_idle()`.
+
+    `errors` overrides the setting `test_errors` for the rest of this test.
 
     Raises UsageError outside of a test, or if the test has switched the app to another store.
     """
@@ -154,4 +157,6 @@ def jobs_of_test() -> ProjectHarness:
             "This test has called relet_test(app), which gives the app a store of its own, so jobs_of_test() cannot "
             "see its jobs. Use the harness that relet_test(app) returned."
         )
+    if errors is not None:
+        app.harness._errors.set_mode(errors)
     return app.harness
