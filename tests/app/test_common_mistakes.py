@@ -96,6 +96,13 @@ def test_snooze_waits_until_an_http_date(app: App) -> None:
         assert (t.play("59m"), t.play("1m"), t.result(task).failed) == (1, 1, 0)
 
 
+def test_snooze_until_a_past_date_does_not_loop(app: App) -> None:
+    task = app.task(name="call")(lambda: Snooze("Sat, 25 Jan 2020 01:00:00 GMT"))
+    with relet_test(app) as t:
+        task.enqueue()
+        assert t.run_until_idle() == 1
+
+
 @postgres_in_ci
 def test_search_takes_times_and_flags(app: App, bed: Bed) -> None:
     @app.task(name="order")
