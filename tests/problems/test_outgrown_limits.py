@@ -130,11 +130,11 @@ def test_planned_pause_and_the_catching_up_after_it_are_quiet(shop: Mailer, paus
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["shared rate", "queue rate"])
-def test_queue_with_a_max_wait_is_judged_by_that_alone(shop: Mailer, kind: str):
+@pytest.mark.parametrize(("kind", "alert"), [("shared rate", ""), ("queue rate", ""), ("keyed rate", "warning")])
+def test_max_wait_replaces_the_warning_for_the_limits_that_it_covers(shop: Mailer, kind: str, alert: str):
     declare_queue(shop, max_wait="1d")
     shop.limit(kind)
-    assert set(shop.steps(16, arrive=3)) == {""}
+    assert set(shop.steps(16, arrive=3)) == {"", alert}
 
 
 @pytest.mark.slow

@@ -244,7 +244,7 @@ def _outgrown_queue_limit(snapshot: Snapshot, queue: QueueInfo, late: Sequence[L
 
 
 def outgrown_limits(snapshot: Snapshot) -> Problems:
-    """Warn of each queue without a `max_wait` whose jobs have waited for hours in a growing backlog at a `Limit`.
+    """Warn of each queue whose jobs have waited for hours in a growing backlog at a `Limit` that no `max_wait` covers.
 
     All queues at the limit are judged together, so that one's shrinking backfill raises no warning for the others.
     """
@@ -252,9 +252,10 @@ def outgrown_limits(snapshot: Snapshot) -> Problems:
     late = [
         (queue, held)
         for queue in snapshot.queues
-        if not (queue.max_wait or queue.paused_at)
+        if not queue.paused_at
         for held in queue.held
-        if held.cause in ("shared_limit", "keyed_limit") and not held.paused and held.task != webhook.TASK
+        if held.cause == "keyed_limit" or (held.cause == "shared_limit" and not queue.max_wait)
+        if not held.paused and held.task != webhook.TASK
         if snapshot.now - to_epoch_us(held.since) >= GROWING_US
     ]
     grows: dict[LimitBacklog, bool] = {}
