@@ -163,10 +163,12 @@ class TrimContinuousRuns(msgspec.Struct):
         return None
 
 
-def report_declaration_conflicts(declared: DeclareResult, emit: Emitter) -> None:
-    """Emit an event for each schedule in the app's code that the store rejected, or that overwrote a schedule of
-    another app.
-    """
+def report_declared_schedules(declared: DeclareResult, emit: Emitter) -> None:
+    """Emit an event for each schedule in the app's code that was refused, overwrote another app's, or changed `enabled`."""
+    for name, is_enabled in declared.switched:
+        emit("schedule.switched", schedule=name, state="enabled" if is_enabled else "disabled")
+    for name in declared.left_disabled:
+        emit("schedule.left_disabled", schedule=name)
     for name, refusal in declared.refused:
         emit("schedule.refused", schedule=name, error=refusal)
     for routine in declared.taken:

@@ -85,7 +85,7 @@ def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding
         *check_host(settings, clock),
         *check_timeouts(call.app.tasks),
         *check_pools(databases, settings.slots),
-        *check_store(call.store, settings, clock, snapshot),
+        *check_store(call.store, settings, clock, snapshot, call.loaded_tasks),
     ]
 
 

@@ -5,6 +5,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from relet import App
+from relet.maintain.schedules import report_declared_schedules
 from relet.testing import relet_test
 from tests.store.beds import Bed
 from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
@@ -80,3 +81,22 @@ def test_rollback_in_a_test_undoes_the_change(first: str) -> None:
         session.rollback()
         assert schedule.status().enabled == before
         session.get_bind().dispose()
+
+
+@postgres_in_ci
+def test_worker_with_other_code_logs_its_change_and_the_doctor_names_the_routine(bed: Bed) -> None:
+    def app_with(option: str) -> App:
+        app = App("sqlite:///:memory:")
+        app.routine(every="1m", **OPTIONS[option])(digest)
+        return app
+
+    def start_worker(option: str) -> list[str]:
+        events = []
+        declared = t._store.declare_schedules([*app_with(option)._declared_schedules.values()], "worker")
+        report_declared_schedules(declared, lambda event, **fields: events.append(fields.get("state", event)))
+        return events
+
+    with BedHarness(app_with("True"), bed) as t:
+        assert (start_worker("False"), start_worker("False")) == (["disabled"], [])
+        assert any("routine digest is disabled" in finding.found for finding in t.app.doctor().findings)
+        assert (start_worker("omitted"), start_worker("True")) == (["schedule.left_disabled"], ["enabled"])

@@ -163,7 +163,7 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
                 project=project_dir(Path.cwd()),
                 databases=databases_of(tasks),
             )
-            yield from check_store(store, settings, clock, snapshot)
+            yield from check_store(store, settings, clock, snapshot, tasks)
         if tasks:
             yield from check_waiting(tasks, store.insights)
 

@@ -6,8 +6,9 @@ workers that disagree about how long history is kept.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from shlex import quote
+from typing import Any
 
 from relet.formats.duration import format_us
 from relet.formats.suggest import nearest
@@ -35,6 +36,7 @@ from relet.records.status import Checkup, Finding
 from relet.rules.retention import WorkerRetention, in_force, longest
 from relet.runtime.clock import Clock
 from relet.settings import Settings
+from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store
 from relet.store.schema import SchemaState
 
@@ -139,9 +141,10 @@ def check_queue_limit_names(context: DoctorInput) -> Findings:
 MAX_LISTED_SCHEDULES = 50
 
 
-def check_enabled_schedules(context: DoctorInput) -> Findings:
+def check_enabled_schedules(context: DoctorInput, tasks: Mapping[str, Any]) -> Findings:
     """Name the routines and schedules whose state differs from their option `enabled`."""
-    rows = context.insights.schedules_unlike_code(MAX_LISTED_SCHEDULES + 1)
+    stored = context.insights.schedules_unlike_code(MAX_LISTED_SCHEDULES + 1)
+    rows = [*{row.definition.name: row for row in (*_unlike_loaded_code(context, tasks), *stored)}.values()]
     for row in rows[:MAX_LISTED_SCHEDULES]:
         kind, name = row.definition.kind, row.definition.name
         if row.disabled_at is None:
@@ -154,6 +157,15 @@ def check_enabled_schedules(context: DoctorInput) -> Findings:
         yield note("schedules", message, advice)
     if len(rows) > MAX_LISTED_SCHEDULES:
         yield note("schedules", "more schedules differ from their code", "correct these, and repeat the check")
+
+
+def _unlike_loaded_code(context: DoctorInput, tasks: Mapping[str, Any]) -> Iterator[ScheduleRow]:
+    """Yield the routines that a worker with other code has enabled or disabled, as one can during a deploy."""
+    for app in {task.app for task in tasks.values()}:
+        for name, routine in app._declared_schedules.items():
+            row = context.insights.schedule(name)
+            if row is not None and routine.enabled not in (row.definition.enabled, row.disabled_at is None):
+                yield row
 
 
 # ── Retention ──
@@ -195,7 +207,6 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_clock,
     check_nodes,
     check_queue_limit_names,
-    check_enabled_schedules,
     check_retention,
     check_flows,
     check_problems,
@@ -209,16 +220,24 @@ def check_host(settings: Settings, clock: Clock) -> Findings:
     yield from check_disk(settings, clock)
 
 
-def check_store(store: Store, settings: Settings, clock: Clock, snapshot: Snapshot | None = None) -> Findings:
+def check_store(
+    store: Store,
+    settings: Settings,
+    clock: Clock,
+    snapshot: Snapshot | None = None,
+    tasks: Mapping[str, Any] | None = None,
+) -> Findings:
     """Run the checks of the store and its contents.
 
-    If you have just read a `snapshot` of the store, pass it to avoid repeating its queries.
+    If you have just read a `snapshot` of the store, pass it to avoid repeating its queries. `tasks` holds the app's
+    tasks, if they are loaded.
     """
     context = read_doctor_input(store, settings, clock, snapshot)
     yield ok("store", f"{store.url} answers within {format_us(context.round_trip_us)}")
     yield schema_finding(context.schema)  # Another process may have migrated the schema since this one started.
     for check in CHECKS:
         yield from check(context)
+    yield from check_enabled_schedules(context, tasks or {})
 
 
 def run_checklist(name: str, store: Store, settings: Settings, clock: Clock) -> Findings:

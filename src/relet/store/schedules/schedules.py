@@ -96,6 +96,8 @@ class ScheduleMethods(StoreMethods, ABC):
         changed = 0
         taken = list[ReassignedRoutine]()
         refused = list[tuple[str, str]]()
+        switched = list[tuple[str, bool]]()
+        left_disabled = list[str]()
         for schedule in sorted(schedules, key=lambda each: each.name):
             try:
                 put = DeclareResult(0) if self._is_up_to_date(schedule) else self._write_schedule(schedule, by)
@@ -104,7 +106,9 @@ class ScheduleMethods(StoreMethods, ABC):
                 continue
             changed += put.changed
             taken += put.taken
-        return DeclareResult(changed, tuple(taken), tuple(refused))
+            switched += put.switched
+            left_disabled += put.left_disabled
+        return DeclareResult(changed, tuple(taken), tuple(refused), tuple(switched), tuple(left_disabled))
 
     def put_schedule(self, schedule: Schedule, by: str) -> bool:
         """Create or change a schedule. An existing one keeps its run history, and stays paused if it was.
@@ -143,8 +147,11 @@ class ScheduleMethods(StoreMethods, ABC):
                 _update_schedule(tx, stored[0], schedule, by, now)
             if change is not None:
                 apply_enabled_change(tx, read_schedule_rows(tx, [schedule.name])[0], change, by, now)
-                is_changed = is_changed or change.enables or change.disables
-            return DeclareResult(int(is_changed), _detect_takeover(tx, stored[0], schedule))
+            taken = _detect_takeover(tx, stored[0], schedule)
+            if change is not None and (change.enables or change.disables):
+                return DeclareResult(1, taken, switched=((schedule.name, change.enables),))
+            stays_disabled = schedule.enabled and not stored[0].definition.enabled and stored[0].disabled_at is not None
+            return DeclareResult(int(is_changed), taken, left_disabled=(schedule.name,) if stays_disabled else ())
 
     @retry_transient
     def delete_schedule(self, schedule: str) -> bool:

@@ -23,7 +23,7 @@ from relet.formats.suggest import nearest
 from relet.job.requirements import offers
 from relet.job.stored_texts import DECLARED_BY_WEB
 from relet.maintain.declarations import KEEP_NOTHING, KeptNames, declare
-from relet.maintain.schedules import report_declaration_conflicts
+from relet.maintain.schedules import report_declared_schedules
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor
 from relet.records.record import decode_string_list
@@ -66,7 +66,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
         retention=given_retention(app.settings),
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
-    report_declaration_conflicts(declare_as_server(call.store, app), server.emit)
+    report_declared_schedules(declare_as_server(call.store, app), server.emit)
     server.record_fingerprints(call.store)
     call.store.open_session(info, lease_us)
     server.emit("worker.started", worker=name)
