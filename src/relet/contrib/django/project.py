@@ -158,5 +158,5 @@ def jobs_of_test(*, errors: ErrorMode | None = None) -> ProjectHarness:
             "see its jobs. Use the harness that relet_test(app) returned."
         )
     if errors is not None:
-        app.harness._errors.set_mode(errors)
+        app.harness.set_error_mode(errors)
     return app.harness

@@ -19,6 +19,7 @@ from relet.formats.duration import Duration
 from relet.introspection.test_runners import add_unittest_cleanup
 from relet.runtime.clock import ManualClock
 from relet.testing.harness import CrashPoint, Harness, Result
+from relet.testing.task_errors import ErrorMode
 
 
 class ProjectHarness(Harness):
@@ -37,6 +38,10 @@ class ProjectHarness(Harness):
         This is needed because the code under test computes a task's `run_after` from the real time.
         """
         self.clock.jump(max(0, self.app._real_clock.now() - self.clock.now()))
+
+    def set_error_mode(self, errors: ErrorMode) -> None:
+        """Choose what happens to the exceptions of tasks for the rest of the test."""
+        self._errors.set_mode(errors)
 
     def enqueued(self, task: Any, /, **partial: Any) -> list[Job[Any]]:
         return super().enqueued(self._task_of(task), **partial)
