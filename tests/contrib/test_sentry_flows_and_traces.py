@@ -17,6 +17,7 @@ from relet.contrib.sentry import instrument
 from relet.testing import relet_test
 from tests.contrib.sentry_client import installed
 from tests.support.sqlite import put_database
+from tests.support.waiting import until
 
 
 class Received(Transport):
@@ -35,7 +36,8 @@ class Received(Transport):
             elif item.type == "span":
                 self.spans.extend(body["items"])
             elif item.type == "transaction":  # Version 2 of the SDK sends the spans of a run together.
-                self.spans.append({**body["contexts"]["trace"], "name": body["transaction"]})
+                trace = body["contexts"]["trace"]
+                self.spans.append({**trace, "name": body["transaction"], "start_timestamp": body["start_timestamp"]})
                 self.spans.extend({**span, "name": span["description"]} for span in body["spans"])
 
 
@@ -130,7 +132,10 @@ def test_every_run_of_a_job_continues_the_sentry_trace_of_the_code_that_enqueued
         t.play("1m")
     sentry_sdk.flush()
     assert [event["contexts"]["trace"]["trace_id"] for event in sentry.events] == [request.trace_id]
-    enqueue, *run_spans = (span for span in sentry.spans if span["name"] == "pay")
+    # The SDK's own thread sends spans too, and `flush` does not wait for it.
+    until(lambda: sum(span["name"] == "pay" for span in sentry.spans) >= 3)
+    spans = sorted(sentry.spans, key=lambda span: span["start_timestamp"])
+    enqueue, *run_spans = (span for span in spans if span["name"] == "pay")
     assert enqueue["parent_span_id"] == request.span_id
     assert [span["parent_span_id"] for span in run_spans] == [enqueue["span_id"]] * 2
     assert ["error" in span.get("status", "ok") for span in run_spans] == [False, True]
