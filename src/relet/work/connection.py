@@ -82,9 +82,11 @@ class WorkerConnection:
                 self._borrowed = None
 
     def answered(self) -> None:
-        """Record that a call to the store succeeded."""
+        """Record that a call to the store succeeded, and how long a locked file has held it up."""
         self._failures = 0
         self._connectivity.record_success(self._losses)
+        for since, until in () if self.opened is None else self.opened.delays():
+            self._connectivity.record_outage(since, until)
 
     def failed(self, error: Exception) -> Failure:
         """Report a failed database call, and return whether its data was written and whether a retry can help."""
