@@ -1,5 +1,7 @@
 """A chat session that answers each message once, in order, and closes after an hour of silence."""
 
+import re
+
 from relet import App, Context, Flow
 
 app = App()
@@ -31,9 +33,12 @@ def session(flow: Flow, session_id: str, history: list[str]) -> list[str]:
 
 
 @app.task(name="chat.compose_answer")
-def compose_answer(history: list[str], text: str) -> str:
-    """Return a canned answer. A real app would call a language model here."""
-    return f"You wrote: {text}" if history else f"Welcome! You wrote: {text}"
+def compose_answer(ctx: Context, history: list[str], text: str) -> str:
+    """Stream a canned answer to the readers of `job.stream()`. A real app would pass on a language model's tokens."""
+    answer = f"You wrote: {text}" if history else f"Welcome! You wrote: {text}"
+    for token in re.split("( )", answer):
+        ctx.stream(token)
+    return answer
 
 
 @app.task(name="chat.send")

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from relet.app.batch import Batch
     from relet.app.chains import chain, group
     from relet.app.handles import Job
+    from relet.app.stream import StreamEvent
     from relet.app.tasks.flow import AsyncFlow, Flow
     from relet.app.tasks.hooks import Enqueue
     from relet.app.tasks.inbound import Received
@@ -65,6 +66,7 @@ __all__ = [
     "Snooze",
     "State",
     "StepFailed",
+    "StreamEvent",
     "Task",
     "chain",
     "current",
@@ -85,6 +87,7 @@ _MODULE_BY_NAME = {
     "Fire": "relet.context.run_info",
     "Flow": "relet.app.tasks.flow",
     "Job": "relet.app.handles",
+    "StreamEvent": "relet.app.stream",
     "JobCancelled": "relet.errors",
     "JobFailed": "relet.errors",
     "Limit": "relet.app.tasks.limit",

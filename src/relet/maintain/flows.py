@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
+from relet.maintain.pending_check import BUSY_WITH_FLOWS_US
 from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import HOUR, MS, SECOND
 from relet.store.port.flows import EventHorizon
@@ -16,7 +17,7 @@ class DeliverToFlows:
     """Deliver events and finished child jobs to the flows that wait for them, and make those flows ready."""
 
     name = "deliver"
-    every_us = SECOND
+    every_us = BUSY_WITH_FLOWS_US
     runs_when = PendingWork.FLOWS
 
     def __init__(self, notify_work: NotifyWork) -> None:

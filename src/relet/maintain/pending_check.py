@@ -12,6 +12,8 @@ from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 
 BUSY_US = 250 * MS
+BUSY_WITH_FLOWS_US = 100 * MS
+"""A worker that has flows looks more often, because an event that was emitted in a transaction waits for it."""
 IDLE_US = SECOND
 """How often an idle worker checks for background work, such as making delayed jobs ready.
 
@@ -64,6 +66,8 @@ class PendingCheck:
         progress: Callable[[], object],
         session: Callable[[], bytes | None] = lambda: None,
         tasks: Iterable[str] = (),
+        *,
+        has_flows: bool = False,
     ) -> None:
         """Set up a worker's poll for background work, such as making delayed jobs ready.
 
@@ -81,6 +85,7 @@ class PendingCheck:
         This avoids duplicate queries, because `PendingCheck` looks for those commands too. Each check that finds no
         command extends the time.
         """
+        self._busy_us = BUSY_WITH_FLOWS_US if has_flows else BUSY_US
         self._session = session
         self._tasks = tasks
         self._clock = clock
@@ -115,4 +120,4 @@ class PendingCheck:
         if progress != self._seen or PendingWork.DUE in self.pending:
             self._seen = progress
             self._busy_at = now
-        return min(self.every_us, BUSY_US if now - self._busy_at < IDLE_AFTER_US else IDLE_US)
+        return min(self.every_us, self._busy_us if now - self._busy_at < IDLE_AFTER_US else IDLE_US)

@@ -41,8 +41,19 @@ from relet.operations.selection import (
     select_jobs,
 )
 from relet.operations.shown_values import newest_values, shown_value
+from relet.operations.streams import newest_parts
 from relet.records.formatting import parse_point_in_time
-from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry, ValueInfo
+from relet.records.jobs import (
+    AttemptInfo,
+    BondInfo,
+    Change,
+    EnqueuedJob,
+    JobInfo,
+    LogEntry,
+    StreamPart,
+    UsageEntry,
+    ValueInfo,
+)
 from relet.records.record import Record, WholeValue
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import ValueKey
@@ -143,11 +154,13 @@ class ShownJob(Record, frozen=True):
     usage: list[UsageEntry]
     values: list[ValueInfo] = msgspec.field(default_factory=list[ValueInfo])
     """The newest 100 of the job's published values and checkpoints."""
+    stream: list[StreamPart] = msgspec.field(default_factory=list[StreamPart])
+    """The job's streamed text, in order. Beyond about a million characters, the first parts are left out."""
 
 
 @query("jobs.show", "/jobs/{id}")
 def show(call: Invocation, params: ShowJob) -> ShownJob:
-    """Show one job with its attempts, log lines, usage, published values and checkpoints."""
+    """Show one job with its attempts, log lines, usage, published values, checkpoints and streamed text."""
     row = require_job(call.store, params.id)
     insights = call.store.insights
     return ShownJob(
@@ -158,6 +171,7 @@ def show(call: Invocation, params: ShowJob) -> ShownJob:
         logs=[LogEntry.of(line) for line in insights.logs(row.id, (0, -1), params.logs)],
         usage=[UsageEntry.of(usage) for usage in insights.usage(row.id)],
         values=list(newest_values(insights, row.id)),
+        stream=newest_parts(insights, row.id),
     )
 
 

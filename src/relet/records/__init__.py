@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from relet.records.jobs import JobInfo as JobInfo
     from relet.records.jobs import LineInfo as LineInfo
     from relet.records.jobs import LogEntry as LogEntry
+    from relet.records.jobs import StreamPart as StreamPart
     from relet.records.jobs import UsageEntry as UsageEntry
     from relet.records.jobs import ValueInfo as ValueInfo
     from relet.records.jobs import WhyJob as WhyJob
@@ -74,6 +75,7 @@ _NAMES_BY_MODULE = {
         "JobInfo",
         "LineInfo",
         "LogEntry",
+        "StreamPart",
         "UsageEntry",
         "ValueInfo",
         "WhyJob",

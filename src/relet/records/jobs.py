@@ -24,6 +24,7 @@ from relet.records.record import (
     RedactedText,
     Tags,
     Value,
+    WholeValue,
     decode_object,
     decode_string_list,
     decode_value,
@@ -125,6 +126,16 @@ class ValueInfo(Record, frozen=True):
         """Build the record from a store row."""
         kind, name = ("published", row.key) if row.name == PUBLISHED_NAME else ("checkpoint", row.step or "")
         return cls._from(row, kind=kind, name=name, value=decode_value(row.value))
+
+
+class StreamPart(Record, frozen=True):
+    """The text that a job, or one of its steps, has passed to `ctx.stream`."""
+
+    name: RedactedText
+    """The name of the part, as in the events of `job.stream()`."""
+    text: WholeValue
+    cut: bool
+    """Whether the part has reached `max_payload`, so that the rest of its text is missing."""
 
 
 class BondInfo(Record, frozen=True):

@@ -22,6 +22,7 @@ from relet.job.state import State
 from relet.job.steps import FOREVER_US
 from relet.logs import get_logger
 from relet.maintain.declarations import declare
+from relet.operations.streams import streamed_parts
 from relet.rules.schedules.schedule import check_references
 from relet.runtime.clock import DAY, FAR_FUTURE, SECOND, Ids, ManualClock
 from relet.store.port.rows import JobFilter, JobRow
@@ -160,6 +161,10 @@ class Harness:
                 f"For a delayed job, call t.advance(…) first. {describe_jobs(self._store)}"
             )
         return Result(self._job(task, row), row.state, row.error or "", row.attempt)
+
+    def streamed(self, job: Job[Any]) -> str:
+        """Return the text that a page which follows `job.stream()` would show now. The job need not have finished."""
+        return "".join(part.text for part in streamed_parts(self._store.insights, job.info().id.bytes))
 
     def _job(self, task: Task[..., R], row: JobRow) -> Job[R]:
         return Job(self.app, row.id, task)

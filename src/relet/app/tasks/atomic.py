@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import json
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple, Protocol, cast
@@ -45,9 +46,11 @@ from relet.store.external_tx.application import (
 from relet.store.external_tx.background import BackgroundConnector
 from relet.store.external_tx.receipts import (
     TABLE,
+    Committed,
     Receipt,
     ReceiptHeld,
     check_writable,
+    save_streamed,
     sign_receipt,
     take_receipt,
 )
@@ -124,6 +127,12 @@ class AtomicRun(Protocol):
     def receipt_key(self) -> ReceiptKey: ...
     @property
     def mark(self) -> RunMark: ...
+    @property
+    def streamed_text(self) -> str: ...
+
+    def replace_stream(self, text: str) -> None:
+        """Withdraw what this run has streamed, and stream this text instead."""
+        ...
 
     def encode_result(self, value: Any) -> str:
         """Return the task's result as JSON."""
@@ -250,7 +259,7 @@ def _call_once(
             )
         saved = _take_receipt(transaction, receipt, run.mark)
         if saved is not None:
-            return _repeat(run, decrypted(saved, keys))
+            return _repeat(run, saved, keys)
         _warn_of_hazards(transaction, run.claim.task)
         with _entered(app, transaction):
             value = call()
@@ -261,6 +270,8 @@ def _call_once(
             transaction.flush()
             result = run.encode_result(value)
             sign_receipt(transaction.sql, receipt, storable_json(result, keys))
+            if streamed := run.streamed_text:
+                save_streamed(transaction.sql, receipt, storable_json(json.dumps(streamed), keys))
             run.begin_commit()
             # If the answer to the commit is lost, the next run finds out from the receipt.
             with _postponed_by_outage(database):
@@ -268,7 +279,7 @@ def _call_once(
     return value
 
 
-def _take_receipt(transaction: AtomicTransaction, receipt: Receipt, mark: RunMark) -> str | None:
+def _take_receipt(transaction: AtomicTransaction, receipt: Receipt, mark: RunMark) -> Committed | None:
     """Call `take_receipt`, even if a hook, a listener or an earlier job has changed the role or the search path."""
     database, sql = transaction.database, transaction.sql
     settings = database.usual_settings
@@ -382,8 +393,11 @@ def _report(app: AtomicApp, write: Callable[[Store], None]) -> None:
         report()
 
 
-def _repeat(run: AtomicRun, result: str) -> Any:
+def _repeat(run: AtomicRun, saved: Committed, keys: str) -> Any:
+    result = decrypted(saved.result, keys)
     run.confirm_commit(require_decrypted(result, "The result that an earlier run has committed"))
+    if saved.streamed is not None:
+        run.replace_stream(json.loads(decrypted(saved.streamed, keys)))
     running = RUNNING.get(None)
     (_LOG.info if running is None else running.context.log)(
         "An earlier run has committed this atomic task, so it was not called again. Its result is returned, even if "

@@ -126,6 +126,8 @@ def _call(task: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs
 class _Run:
     """The `AtomicRun` of a Celery task. Its result is saved with Celery's serializer, as a backend would save it."""
 
+    streamed_text = ""
+
     def __init__(self, task: Any, call: TaskCall) -> None:
         self.call = call
         self.receipt_key = ReceiptKey(id_text(call.claim.job_id), call.claim.job_id)
@@ -162,6 +164,9 @@ class _Run:
 
     def begin_rerun(self) -> None:
         self.begin_commit()
+
+    def replace_stream(self, text: str) -> None:
+        """Do nothing, because a Celery task has no stream."""
 
     def confirm_commit(self, result: str) -> None:
         """Do nothing. The job must not succeed before Celery has stored the result and continued the canvas."""

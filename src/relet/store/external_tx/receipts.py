@@ -11,7 +11,7 @@ By the third, the run's own worker finds it, even if another run has the same nu
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 from relet.errors import UsageError
@@ -32,6 +32,7 @@ _INSERT = {
         "where case when pg_try_advisory_xact_lock(hashtextextended(:lock, 0)) then {marking} end on conflict do nothing"
     ),
 }
+_READ_COMMITTED = f"select id, result from {TABLE} where id in (:id, :stream_id)"
 _SIGN = f"update {TABLE} set result = :result where id = :id and result is null"
 _SIGN_UNREAD = f"""
 insert into {TABLE} as receipt (id, name, job_id, flow_round, made_at) values (:id, :name, :job_id, :flow_round, :made_at)
@@ -74,8 +75,15 @@ class Receipt(NamedTuple):
     made_at: int
 
 
-def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> str | None:
-    """Insert the receipt and return None, or return the result that an earlier run has committed.
+class Committed(NamedTuple):
+    """What an earlier run has saved with its receipt, as stored JSON."""
+
+    result: str
+    streamed: str | None
+
+
+def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> Committed | None:
+    """Insert the receipt and return None, or return what an earlier run has committed.
 
     This must be the first statement of its transaction, so that it reads the newest data at every isolation level.
     Raises ReceiptHeld if another run holds the receipt. On PostgreSQL, that run's session is ended first if the run is
@@ -83,20 +91,20 @@ def take_receipt(sql: Sql, receipt: Receipt, mark: RunMark) -> str | None:
     """
     if _insert_without_waiting(sql, receipt, mark):
         return None
-    rows = _read_result(sql, receipt.id)
-    if not rows:
+    saved = dict(sql.rows(_READ_COMMITTED, id=receipt.id, stream_id=_stream_id(receipt)))
+    if receipt.id not in saved:
         holders = sql.rows(_FIND_HOLDER, lock=receipt.id) if sql.vendor == "postgresql" else []
         if holders:
             digest = mark.digest(receipt.name)
             _end_holder(sql, receipt, digest, digest + mark.number - 1)
         raise ReceiptHeld(Blocker(sql.vendor), holders[0][0] if holders else 0)
-    if rows[0][0] is None:
+    if saved[receipt.id] is None:
         raise Reject(
             "An earlier run of this atomic task committed only a part of its writes, by raw SQL or by a statement "
             "that commits implicitly in MySQL, such as CREATE TABLE. The task was not called again. Check its data, "
             "and enqueue a new job if needed."
         )
-    return rows[0][0]
+    return Committed(saved[receipt.id], saved.get(_stream_id(receipt)))
 
 
 def check_writable(sql: Sql) -> None:
@@ -140,6 +148,16 @@ def sign_receipt(sql: Sql, receipt: Receipt, result: str) -> None:
             "The transaction of this atomic task was rolled back while the task ran, for example by a deadlock whose "
             "error the task has caught. Nothing was committed."
         )
+
+
+def save_streamed(sql: Sql, receipt: Receipt, streamed: str) -> None:
+    """Save the task's streamed text in a second receipt, which every release deletes when it deletes the first."""
+    with sql.switched() if sql.vendor == "postgresql" else nullcontext():
+        _insert(sql, receipt._replace(id=_stream_id(receipt)), result=streamed)
+
+
+def _stream_id(receipt: Receipt) -> str:
+    return f"stream:{receipt.id}"
 
 
 def old_receipts(sql: Sql, name: str, after_at: int, before_at: int, limit: int) -> list[Receipt]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.dependencies.reading import DependencyReading
 from relet.store.flows.reading import FlowReading
+from relet.store.flows.streams import StreamReading
 from relet.store.jobs.dead_reading import DeadLetterReading
 from relet.store.jobs.inbox import InboxReading
 from relet.store.jobs.listing import JobReading, OrderReading
@@ -37,6 +38,7 @@ class RelationalInsights(
     JobReading,
     DeadLetterReading,
     FlowReading,
+    StreamReading,
     MutedReading,
     AdminReading,
     QueueReading,

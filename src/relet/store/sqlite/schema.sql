@@ -319,7 +319,8 @@ create table relet_attempt (
 create index relet_attempt_ended on relet_attempt (ended_at);
 
 -- The lines that a job has logged. `n` numbers them within a claim, so that a repeated write adds nothing.
--- A row with a negative `n` is not part of the log. Its `fields` list the items of one call of a chunk task.
+-- A row with a negative `n` is not part of the log. Its `fields` list the items of one call of a chunk task,
+-- or hold streamed text (see `sql/streams.sql`).
 create table relet_log_line (
     job_id blob not null,
     epoch integer not null,

@@ -60,7 +60,8 @@ def disown(run: Run) -> None:
     """In a forked process, disable this job's access to the store, so that the fork cannot save its result or logs."""
     for name in OUTCOME_METHODS:
         setattr(run, name, _exit_fork)
-    run.note = _discard_update
+    for name in ("note", "stream"):
+        setattr(run, name, _discard_update)
     run.begin_effects = _refuse_transaction
 
 

@@ -154,6 +154,10 @@ class WorkerRunStats:
         """Return the number of runs with each result since the worker started."""
         return {result: self._totals[counter_index(result)] for result in RunResult}
 
+    def ended_runs(self) -> tuple[int, ...]:
+        """Return the numbers of runs that have ended since the worker started, for all outcomes."""
+        return tuple(self._totals)
+
     def totals(self) -> tuple[int, int]:
         """Return the numbers of successful and failed runs since the worker started.
 
