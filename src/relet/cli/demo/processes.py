@@ -212,6 +212,8 @@ class FaultInjector:
     store: Store
     supervisor: DemoSupervisor
     display: Display
+    while_waiting: Callable[[], object]
+    """Called again and again while a fault takes effect, so that the display keeps moving."""
     clock: SystemClock = field(default_factory=SystemClock)
     kills: list[Kill] = field(default_factory=list[Kill])
     pauses: int = 0
@@ -251,6 +253,9 @@ class FaultInjector:
             return False
         worker, pid, session_id = busiest
         self._freeze(pid)
+        if not self._held(session_id):  # It has just finished its jobs, so none of its writes could be late.
+            self.supervisor.resume(pid)
+            return False
         self.pauses += 1
         self.display.report(
             "pause", f"SIGSTOP to worker {worker}: it is frozen while its lease runs out", worker=worker
@@ -303,7 +308,7 @@ class FaultInjector:
             message = f"SIGCONT: worker {worker} resumes, and {refused} late writes are refused"
             self.display.report("refused", message, worker=worker, refused=refused)
             return True
-        self.display.report("again", f"Worker {worker} made no late write; trying again", worker=worker)
+        self.display.report("again", f"Worker {worker} has reported no refused write; trying again", worker=worker)
         return False
 
     def _wait_until(self, reached: Callable[[], bool]) -> bool:
@@ -312,7 +317,8 @@ class FaultInjector:
         while not reached():
             if self.clock.steady() > deadline:
                 return False
-            pause(50_000)
+            self.while_waiting()
+            pause(100_000)
         return True
 
 

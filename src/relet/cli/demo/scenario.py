@@ -1,4 +1,4 @@
-"""The sequence of the demo: submit jobs, kill one worker, pause another, wait for all jobs, and check the results.
+"""The sequence of the demo: submit jobs, kill a worker, pause one, add a poison job, and check the results.
 
 The check verifies that no work was lost and that the results are correct. The jobs in the database are compared with
 two independent sources. One is the ledger, a file in which the jobs log their side effects. The other is the results of
@@ -298,7 +298,7 @@ class Scenario:
     submitted: list[Submitted] = field(default_factory=list[Submitted])
 
     def __post_init__(self) -> None:
-        self.faults = FaultInjector(self.store, self.supervisor, self.display)
+        self.faults = FaultInjector(self.store, self.supervisor, self.display, while_waiting=self._update_display)
         self._deadline = self.clock.steady() + TIME_LIMIT_US + self.chaos_us
         self._rng = jitter()
         self._next_chaos = 0
@@ -307,7 +307,7 @@ class Scenario:
 
     def perform(self) -> Proof:
         """Submit the jobs, inject the faults, and return the final checks."""
-        self.submit(poison=True)
+        self.submit()
         self.supervisor.start()
         message = f"`relet up` starts two workers. Their lease is {LEASE}, to keep this short; the default is 90s"
         self.display.report("begin", message)
@@ -326,11 +326,10 @@ class Scenario:
         self.display.report("compare", "The results are compared with the same work done directly")
         return prove(self.store.insights, self.submitted, self._ledger(), direct, self._fault_stats(status))
 
-    def submit(self, *, poison: bool) -> None:
+    def submit(self) -> None:
         """Enqueue the demo's jobs.
 
-        There is one job for each source file of the standard library, plus some jobs that fail at first. If `poison` is
-        true, one more job kills its worker each time it runs.
+        There is one job for each source file of the standard library, plus some jobs that fail at first.
         """
         paths = [str(path) for path in workload.sources()]
         calls: list[Any] = [workload.measure.call(path) for path in paths]
@@ -339,30 +338,36 @@ class Scenario:
         took = (self.clock.steady() - started_at) / SECOND
         new = [Submitted(job.id.bytes, "measure", path) for job, path in zip(jobs, paths, strict=True)]
         new += [Submitted(workload.flaky.enqueue(number).id.bytes, "flaky") for number in range(FLAKY_JOBS)]
-        if poison:
-            new.append(Submitted(workload.poison.enqueue().id.bytes, "poison"))
         self.submitted += new
         self.display.report(
             "submit",
-            f"Submitted {len(paths):,} files in one call ({took:.2f} s), {FLAKY_JOBS} jobs that fail twice"
-            + (", and one that kills its process each time" if poison else ""),
+            f"Submitted {len(paths):,} files in one call ({took:.2f} s), and {FLAKY_JOBS} jobs that fail twice",
             files=len(paths),
             flaky=FLAKY_JOBS,
-            poison=int(poison),
+            poison=0,
         )
+
+    def _submit_poison(self) -> None:
+        self.submitted.append(Submitted(workload.poison.enqueue().id.bytes, "poison"))
+        self.display.report("submit", "Submitted a job that kills its process each time", files=0, flaky=0, poison=1)
 
     def _run_jobs_with_faults(self) -> None:
         plan = deque([(1 / 3, self.faults.kill), (3 / 5, self.faults.pause)])
+        has_poison = False
         while self.clock.steady() < self._deadline:
-            self._report_restarts()
             ended = self._update_display()
-            if plan and ended >= plan[0][0] * len(self.submitted):
-                if plan[0][1]():
+            if plan:
+                share, inject = plan[0]
+                if ended >= share * len(self.submitted) and inject():
                     plan.popleft()
                 elif ended >= len(self.submitted):  # All jobs finished before the fault could be injected, so add more.
-                    self.submit(poison=False)
-            elif not plan and self._chaos(ended):
-                continue
+                    self.submit()
+            elif self.clock.steady() - self.display.began <= self.chaos_us:
+                self._chaos(ended)
+            elif not has_poison:
+                # The poison comes last, or it could kill a resumed worker before that has counted its refused writes.
+                self._submit_poison()
+                has_poison = True
             elif ended >= len(self.submitted):
                 return
             pause(100_000)
@@ -374,12 +379,15 @@ class Scenario:
             name = slot.name
             restarts = slot.restarts
             if restarts > self._restarts.get(name, 0):
-                message = f"The supervisor restarts worker {name}: {slot.trouble}"
+                # The supervisor reports the cause only until the new process is ready.
+                cause = f": {slot.trouble}" if slot.trouble else ""
+                message = f"The supervisor restarts worker {name}{cause}"
                 self.display.report("restart", message, worker=name, restarts=restarts)
             self._restarts[name] = restarts
 
     def _update_display(self) -> int:
         """Update the display, and return the number of finished jobs."""
+        self._report_restarts()
         counts = self.store.insights.counts()
         for kill in self.faults.kills[:1]:
             if kill.rerun is None and kill.find_rerun(self._ledger()) and kill.rerun:
@@ -398,25 +406,21 @@ class Scenario:
         bars: dict[int | None, str] = {
             s.pid: _lease_bar(s.renewed_at + s.lease_us - now, s.lease_us) for s in self.store.insights.sessions()
         }
-        return {slot.name: f"{self._state(slot)} {bars.get(slot.pid, '')}" for slot in self.supervisor.workers()}
+        return {
+            slot.name: f"{self._state(slot)} {bars.get(slot.pid, '')}".rstrip() for slot in self.supervisor.workers()
+        }
 
     def _state(self, slot: SlotInfo) -> str:
         return "paused" if slot.pid in self.supervisor.paused else slot.state
 
-    def _chaos(self, ended: int) -> bool:
-        """Kill or pause a worker at random intervals until the `--chaos` time is over.
-
-        Return True if a fault was injected.
-        """
+    def _chaos(self, ended: int) -> None:
+        """Keep the workers busy, and kill or pause one at random intervals."""
         now = self.clock.steady()
-        if now - self.display.began > self.chaos_us:
-            return False
         if ended > len(self.submitted) - 300:
-            self.submit(poison=False)
-        if now < self._next_chaos:
-            return False
-        self._next_chaos = now + self._rng.randint(SECOND, 4 * SECOND)
-        return self._rng.choice((self.faults.kill, self.faults.pause))()
+            self.submit()
+        if now >= self._next_chaos:
+            self._next_chaos = now + self._rng.randint(SECOND, 4 * SECOND)
+            self._rng.choice((self.faults.kill, self.faults.pause))()
 
     def _ledger(self) -> list[Any]:
         return list(workload.read_effects(self.supervisor.ledger))
