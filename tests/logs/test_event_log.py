@@ -329,3 +329,9 @@ def test_logging_call_with_too_few_arguments_for_its_format_string_does_not_rais
 ) -> None:
     get_logger().error("%s and %s", "one")
     assert caplog.messages == ["%s and %s"]
+
+
+@pytest.mark.parametrize(("reason", "ending"), [("", "later"), (None, "later"), ("not yet", "later: not yet")])
+def test_line_has_a_colon_only_if_a_reason_follows(logger: logging.Logger, reason: str | None, ending: str) -> None:
+    (line,) = written(logger, "json", ("job.postponed", {"task": "pay", "took": "3ms", "reason": reason}))
+    assert f'"pay ran for 3ms and continues {ending}"' in line

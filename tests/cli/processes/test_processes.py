@@ -158,6 +158,17 @@ def test_worker_finishes_its_running_job_and_exits_cleanly_after_the_first_sigte
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("level", ["info", "warning"])
+def test_worker_says_once_that_it_is_draining_and_has_stopped(project: Project, level: str) -> None:
+    project.run("enqueue", "slow", "0")
+    worker = project.start("worker", "--log-level", level, ready=False)
+    project.wait_for("started")
+    worker.send_signal(signal.SIGTERM)
+    said = ended(worker)[1]
+    assert (said.count("draining"), said.count("stopped")) == (1, 1), said
+
+
+@pytest.mark.slow
 def test_second_sigint_makes_the_worker_requeue_running_jobs_without_counting_a_failed_attempt(
     project: Project,
 ) -> None:
