@@ -65,8 +65,8 @@ def test_pages_shown_in_the_documentation_pictures_render_without_errors(
 ):
     page, places = new_page(java_script_enabled=False), addresses(app)
     for name, theme, width, height in (
-        ("overview", "light", 1_400, 1_000),
-        ("overview", "dark", 1_400, 1_000),
+        ("overview", "light", 1_540, 1_100),
+        ("overview", "dark", 1_540, 1_100),
         ("customers", "light", 1_400, 720),
         ("cause", "dark", 1_400, 720),
         ("flow", "light", 1_400, 720),
