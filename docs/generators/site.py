@@ -72,7 +72,10 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 def on_page_markdown(markdown: str, page: Page, **_context: Any) -> str:
     """Rank the guides first in search results, and remove the escapes that only GitHub needs."""
-    if page.file.src_uri.startswith("repository/"):
+    if page.file.src_uri == "repository/CHANGELOG.md":
+        # The theme weighs a match in a heading 1,000 times, and even that must rank below the text of a guide.
+        page.meta["search"] = {"boost": 0.0002}
+    elif page.file.src_uri.startswith("repository/"):
         page.meta["search"] = {"boost": 0.1}
     elif page.file.src_uri.startswith("reference/"):
         page.meta["search"] = {"boost": 0.2}
