@@ -26,15 +26,13 @@ from benchmarks.peers.redis_server import redis_version
 from benchmarks.peers.report import caption, conditions
 from relet import __version__
 from relet.records.formatting import plural
-from tests.support.pages import README, ROOT, between_marks
+from tests.support.pages import ROOT, between_marks
 from tests.support.postgres import PostgresServer, PostgresUnavailable
 from tests.support.rabbitmq import RABBITMQ_PROGRAMS, rabbitmq_version
 
 PAGE = ROOT / "docs" / "reference" / "celery-faults.md"
 LOGS = ROOT / "build" / "faults"
 PROGRAMS = ("redis-server", "redis-cli", *RABBITMQ_PROGRAMS)
-README_FAULTS = ("kill", "kill-host", "freeze")
-"""The rows that the README repeats. They include those in which Relet is worse."""
 
 
 class Column(NamedTuple):
@@ -79,7 +77,6 @@ def main() -> int:
     if args.write:
         between_marks(PAGE, introduction, "conditions")
         between_marks(PAGE, table, "faults")
-        between_marks(README, format_table(results, README_FAULTS, DEFAULT_COLUMNS), "faults")
     return 0
 
 

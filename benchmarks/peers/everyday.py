@@ -59,6 +59,7 @@ HEADLINES = (
     systems.HOSTED_CELERY,
     systems.LATE_HOSTED_CELERY,
     systems.CELERY,
+    systems.CELERY_ON_RABBITMQ,
     systems.DRAMATIQ,
 )
 """The rows of the README's table. Celery runs on Relet as the README shows it, under its own worker."""

@@ -1,4 +1,4 @@
-"""Follows the README's examples as a reader would, and compares its tables with the measurements."""
+"""Follows the README's examples as a reader would, and compares its table with the measurements."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.faults.__main__ import DEFAULT_COLUMNS, README_FAULTS
-from benchmarks.faults.__main__ import PAGE as FAULTS_PAGE
-from benchmarks.faults.faults import FAULTS
 from benchmarks.peers.everyday import HEADLINES
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.contrib.test_django_project import Project
@@ -123,13 +120,6 @@ def test_celery_application_runs_with_the_two_variables(tmp_path: Path, pg_url: 
     folder.python("-c", "from proj import ship; ship.delay()")
     with folder.running(*arguments("celery"), "--concurrency", "1"):
         until((tmp_path / "shipped").exists, TIMEOUT_S)
-
-
-def test_table_of_faults_repeats_the_measured_rows() -> None:
-    measured = rows(FAULTS_PAGE, "faults")
-    titles = [FAULTS[name].title for name in README_FAULTS]
-
-    assert rows(README, "faults") == {title: measured[title][: len(DEFAULT_COLUMNS)] for title in titles}
 
 
 def test_table_of_speed_repeats_the_measured_figures() -> None:
