@@ -1,7 +1,8 @@
 """The parts of the package's metadata that depend on where the repository is published.
 
 A package page cannot resolve relative links. The address is $PROJECT_URL, else the git remote `origin` if that is on GitHub or
-GitLab. Without one, links become the paths of their files, which the sdist holds.
+GitLab. Without one, links become the paths of their files, which the sdist holds. The README's commands for a checkout
+are replaced by those for the published package.
 """
 
 from __future__ import annotations
@@ -16,6 +17,13 @@ from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 _LINK = re.compile(r"\[([^\]\n]+)\]\((?!\w+:|#)([\w./#-]+)\)")
 _IMAGE = re.compile(r'\b(src|srcset)="(?!\w+:)')
+_INSTALL_FROM_CHECKOUT = re.compile(r"(?s)<!-- install:begin -->.*?<!-- install:end -->")
+_INSTALL_FROM_INDEX = """It needs Python 3.11 or newer:
+
+```console
+$ pip install 'relet[postgres,web]'    # the extras add the PostgreSQL driver and the dashboard
+$ relet demo                           # kills and freezes workers, and checks that no job is lost
+```"""
 _PAGES = {
     "Documentation": "/blob/HEAD/docs/index.md",
     "Changelog": "/blob/HEAD/CHANGELOG.md",
@@ -30,8 +38,8 @@ class Links(MetadataHookInterface):
     def update(self, metadata: dict[str, Any]) -> None:
         root = Path(self.root)
         home = os.environ.get("PROJECT_URL", "").rstrip("/") or _origin(root)
-        readme = _with_links((root / "README.md").read_text("utf-8"), home)
-        metadata["readme"] = {"content-type": "text/markdown", "text": readme}
+        readme = _INSTALL_FROM_CHECKOUT.sub(_INSTALL_FROM_INDEX, (root / "README.md").read_text("utf-8"))
+        metadata["readme"] = {"content-type": "text/markdown", "text": _with_links(readme, home)}
         metadata["urls"] = {name: home + path for name, path in _PAGES.items() if home}
 
 

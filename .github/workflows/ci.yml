@@ -15,8 +15,9 @@ jobs:
     timeout-minutes: 100
     container:
       image: debian:12 # .ci/run installs Debian's packages, as root.
-      # The tests keep their files in /dev/shm, and they kill processes whose children an init must reap.
-      options: --init --shm-size=4g
+      # The tests kill processes whose children an init must reap. They keep their files in /dev/shm if it has 10 GiB
+      # free and can run programs, which --shm-size would not allow. Only the space in use takes memory.
+      options: --init --tmpfs /dev/shm:exec,size=11g
     steps:
       - name: Install Python and PostgreSQL
         env:

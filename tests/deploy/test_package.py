@@ -12,6 +12,7 @@ import pytest
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
+from tests.support.postgres_session import ROOM, SCRATCH_ROOM
 from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[2]
@@ -62,3 +63,19 @@ def test_wheel_built_from_the_sdist_contains_every_source_file_and_the_project_u
         assert {str(path.relative_to(ROOT / "src")) for path in sources} <= set(built.namelist())
         metadata = built.read(next(name for name in built.namelist() if name.endswith("/METADATA"))).decode()
     assert f"Project-URL: Source, {HOME}" in metadata
+    assert "pip install 'relet[" in metadata
+    assert "not on PyPI" not in metadata
+
+
+@pytest.mark.slow
+def test_sdist_has_the_scripts_of_the_makefile_but_not_the_programs_that_they_install() -> None:
+    builder = SdistBuilder(str(ROOT))
+    files = {Path(file.path) for file in builder.recurse_included_files() if file.relative_path.startswith(".ci/")}
+    assert files == {path for path in (ROOT / ".ci").iterdir() if path.is_file()}
+    assert not builder.config.include_path(".ci/programs/bin/etcd")
+
+
+def test_workflow_gives_the_tests_a_file_system_in_memory_that_they_accept() -> None:
+    mount = re.search(r"--tmpfs /dev/shm:exec,size=(\d+)g", (ROOT / ".github/workflows/ci.yml").read_text("utf-8"))
+    assert mount
+    assert int(mount[1]) * 2**30 > ROOM + SCRATCH_ROOM
