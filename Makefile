@@ -22,6 +22,7 @@
 #   make bench-commits    an application's commits on a slow disk (3 min; needs cc)   ARGS="--write" to update the manual
 #   make bench-faults     the same faults on Celery with Redis, RabbitMQ and Relet (12 min; needs both brokers)   ARGS="--faults kill"
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
+#   make bench-streams      the delay of streamed text, beside DBOS (5 min)   ARGS is passed on
 #   make bench-page    one run of all benchmarks in the manual, which it updates (about an hour; needs Redis, RabbitMQ, etcd and node)
 #   make soak     real processes under faults, random combinations of features, and a search for races   with ARGS, only the first
 
@@ -68,7 +69,7 @@ celery: $(COMPLETE)
 cluster: $(COMPLETE)
 	$(BIN)/python -m examples.cluster $(ARGS)
 
-.PHONY: flow-order flow-approval flow-documents flow-agent bench-flow-peers
+.PHONY: flow-order flow-approval flow-documents flow-agent bench-flow-peers bench-streams
 flow-order flow-approval flow-documents flow-agent: $(COMPLETE)
 	$(BIN)/python -m examples.flows $(@:flow-%=%) $(ARGS)
 
@@ -125,6 +126,9 @@ bench-faults: $(COMPLETE)
 
 bench-flow-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.flows $(ARGS)
+
+bench-streams: $(COMPLETE)
+	$(BIN)/python -m benchmarks.peers.streams $(ARGS)
 
 bench-page: $(COMPLETE)
 	$(BIN)/python -m benchmarks.page $(ARGS)

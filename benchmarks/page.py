@@ -23,6 +23,7 @@ COMMANDS = {
     "commits": ("benchmarks.peers.commits",),
     "peers": ("benchmarks.peers",),
     "flows": ("benchmarks.peers.flows",),
+    "streams": ("benchmarks.peers.streams",),
     "features": ("benchmarks", "--only", ",".join(PAGE_GROUPS)),
     "storage": ("benchmarks.storage",),
     "cluster": ("benchmarks.cluster", "60000"),

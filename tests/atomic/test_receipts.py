@@ -423,3 +423,21 @@ def test_routine_class_is_atomic_only_if_the_app_has_a_database(one_shop, caplog
 def test_session_exists_only_in_an_atomic_task(one_shop):
     with pytest.raises(UsageError, match="only in a task"):
         _ = one_shop.db.session
+
+
+@pytest.mark.parametrize("in_step", [False, True])
+def test_repeated_run_streams_the_text_of_the_run_that_committed(app, shop, t, in_step):
+    @shop.task()
+    def pay() -> None:
+        shop.write("payment")
+        current().stream(f"paid in run {current().epoch} 🙂")
+
+    @app.task
+    def checkout(flow: Flow) -> None:
+        flow.step(pay.call(), name="pay")
+
+    job = (checkout if in_step else pay).enqueue()
+    t.crash(job.task, at="pay" if in_step else "before_commit")
+    t.run_until_idle()
+
+    assert (t.streamed(job), job.info().claims, shop.entries()) == ("paid in run 1 🙂", 2, ["payment"])

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 import pytest
 from sqlalchemy import event
 
-from relet import App, Context, Flow, Routine
+from relet import App, Context, Flow, Routine, current
 from relet.app.tasks import atomic
 from relet.errors import DefinitionError
 from tests.atomic.orms import ORMS, SqlalchemyShop
@@ -249,3 +249,17 @@ def test_task_may_ask_its_session_only_for_the_level_that_it_has(one_shop, t, op
 def test_invalid_isolation_is_refused(one_shop, options, message):
     with pytest.raises(DefinitionError, match=message):
         one_shop.task(**options)(lambda: None)
+
+
+def test_rerun_after_a_conflict_replaces_the_streamed_text(bank, t):
+    interfere = rival(bank, 2)
+
+    @bank.task(**SERIALIZABLE)
+    def pay() -> None:
+        current().stream(f"found {balance(bank)}")
+        credit(bank, interfere)
+
+    job = pay.enqueue()
+    t.run_until_idle()
+
+    assert t.streamed(job) == "found 200"

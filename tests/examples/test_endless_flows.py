@@ -17,6 +17,7 @@ def test_chat_example_answers_each_message_once_even_when_its_flow_restarts(monk
             t.run_until_idle()
         t.play("2h")
         assert job.result(0)[1::2] == ["Welcome! You wrote: a", *(f"You wrote: {text}" for text in "bcde")]
+        assert t.streamed(job) == "".join(job.result(0)[1::2])
 
 
 def test_subscription_charges_each_month_once_until_it_is_cancelled(tmp_path, monkeypatch):

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from relet.maintain.flows import DeliverToFlows
 from relet.maintain.pending_check import (
     BUSY_US,
     COUNT_PEERS_US,
@@ -117,4 +118,14 @@ def test_idle_worker_leaves_cleanup_to_other_workers_if_enough_are_running():
     clock.advance(COUNT_PEERS_US)
     check.run(store)
     assert Prune.runs_when in check.pending
+    store.close()
+
+
+def test_worker_with_flows_looks_every_100_ms_until_it_is_idle():
+    clock = ManualClock()
+    store = open_store("sqlite:///:memory:", clock)
+    check = PendingCheck(2 * SECOND, clock, lambda: 0, has_flows=True)
+    assert check.run(store) == DeliverToFlows.every_us == 100 * MS
+    clock.advance(IDLE_AFTER_US)
+    assert check.run(store) == IDLE_US
     store.close()

@@ -1,4 +1,4 @@
-"""Published values and checkpoints are shown, hidden, encrypted, moved and deleted like results."""
+"""Published values, checkpoints and streamed text are shown, hidden, encrypted, moved and deleted like results."""
 
 import tracemalloc
 from collections.abc import Iterator
@@ -18,6 +18,7 @@ from relet.records.record import to_output
 from relet.settings import Settings
 from tests.move.conftest import move, new_store
 from tests.move.office import run_sql
+from tests.support.streams import page_of
 from tests.support.waiting import WAIT_SECONDS, until
 
 __all__ = ["new_store"]
@@ -25,6 +26,7 @@ pytestmark = pytest.mark.slow
 
 OLD_KEY = "k" * 43
 NEW_KEY = "n" * 43
+STREAMED = "<i>Bob has password=hunter2"
 LONG = ["a book"] * 5_000
 
 
@@ -44,6 +46,8 @@ def make_app(url: str, keys: str = OLD_KEY, **settings: str) -> App:
     @app.task(name="load")
     def load(ctx: Context) -> int:
         if (done := ctx.last_checkpoint(int)) is None:
+            for piece in STREAMED:
+                ctx.stream(piece)
             ctx.checkpoint(4711)
             raise Reject("bad line")
         return done
@@ -67,6 +71,10 @@ def result_of_retry(app: App, job: Job[Any]) -> int:
 
 def stored_values(url: str) -> list[str]:
     return [value for (value,) in run_sql(url, "select value from relet.step where round < 0")]
+
+
+def stored_text(url: str) -> list[str]:
+    return [fields for (fields,) in run_sql(url, "select fields from relet.log_line where n < 0")]
 
 
 @pytest.fixture
@@ -137,10 +145,11 @@ def test_undo_of_a_bulk_deletion_restores_the_checkpoint_encrypted(app: App, sha
     flow.cancel()
     app.jobs.delete(flow.id)
     action = app.bulk.start("delete", state="dead")
-    assert stored_values(shared_url) == []
+    assert stored_values(shared_url) == stored_text(shared_url) == []
     app.bulk.undo(action.id)
     assert [value.startswith(PREFIX) for value in stored_values(shared_url)] == [True]
     assert result_of_retry(app, load) == 4711
+    assert page_of(load.stream()) == STREAMED
 
 
 @pytest.mark.parametrize("engines", [("sqlite", "postgres"), ("postgres", "sqlite")], ids="-".join)
@@ -155,6 +164,7 @@ def test_values_survive_a_key_rotation_and_a_move(new_store, engines: tuple[str,
     with make_app(target, NEW_KEY) as app:
         assert app.job(flow.id).read("long", list[str]) == LONG
         assert result_of_retry(app, load) == 4711
+        assert page_of(app.job(load.id).stream()) == STREAMED
 
 
 def test_debugging_call_of_a_dead_job_continues_from_its_checkpoint(app: App):
@@ -162,3 +172,18 @@ def test_debugging_call_of_a_dead_job_continues_from_its_checkpoint(app: App):
     with app._shared_store.use() as store:
         row = require_failed_job(store, str(load.id))
     assert prepare_call(app, app.tasks["load"], row)().result == 4711
+
+
+@pytest.mark.parametrize("settings", [{}, {"decrypt_role": "nobody"}], ids=["readable", "hidden"])
+def test_api_and_page_show_streamed_text_like_a_result(shared_url: str, settings):
+    with make_app(shared_url, **settings) as app:
+        _, load = start(app)
+        with TestClient(app.dashboard(open_to_all=True), base_url="http://127.0.0.1") as site:
+            (part,) = site.get(f"/api/v1/jobs/{load.id}").json()["stream"]
+            page = site.get(f"/admin/workers/jobs/{load.id}").raise_for_status().text
+    assert {fields.startswith(PREFIX) for fields in stored_text(shared_url)} == {True}
+    if settings:
+        assert "Bob has" not in page + str(part)
+    else:
+        assert part == {"name": "", "text": "<i>Bob has password=[redacted]", "cut": False}
+        assert "&lt;i&gt;Bob has password=[redacted]" in page

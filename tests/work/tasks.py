@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from types import FrameType
 
-from relet import App, Breaker, Cancel, Context, Limit, Reject, Retry, RetryLater, Snooze, current
+from relet import App, Breaker, Cancel, Context, Flow, Limit, Reject, Retry, RetryLater, Snooze, current
 
 app = App(os.environ.get("RELET_TEST_URL", "sqlite:///:memory:?name=tasks"))
 ONCE = Retry(1)
@@ -503,3 +503,31 @@ async def cleans_up(ctx: Context, path: str) -> None:
         await asyncio.Event().wait()
     finally:
         write(path, f"again={ctx.will_run_again()}")
+
+
+@app.task
+def narrate(ctx: Context, ledger: str) -> None:
+    for _ in range(20_000):
+        ctx.stream("token ")
+    while not signal_file(ledger).exists():
+        time.sleep(0.01)
+    ctx.stream("checkpoint ")
+    with app.transaction():
+        ctx.checkpoint(1)
+    with ctx.transaction():
+        ctx.stream("end")
+
+
+@app.task
+async def narrate_on_loop(ledger: str) -> None:
+    await asyncio.to_thread(narrate, ledger)
+
+
+@app.task(executor="process")
+def narrate_in_child(ledger: str) -> None:
+    narrate(ledger)
+
+
+@app.task(executor="process")
+def narrate_in_child_flow(flow: Flow, ledger: str) -> None:
+    flow.step(narrate.call(ledger))

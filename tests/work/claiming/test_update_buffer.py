@@ -3,9 +3,11 @@
 import pytest
 
 from relet.job.steps import StepKind, StepRow
+from relet.job.stream import BEFORE_FIRST_ROW
+from relet.runtime.clock import SECOND
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.values import JobProgress, JobUpdate, JobUpdates, JobUsage, LogLine, QueuePause
-from relet.work.claiming.update_buffer import UpdateBuffer, key_of
+from relet.work.claiming.update_buffer import STREAM_INTERVAL_US, UpdateBuffer, key_of
 
 JOB = bytes(16)
 
@@ -82,3 +84,14 @@ def test_newer_progress_replaces_older_progress_that_failed_to_send() -> None:
     buffer.put_back(JobUpdates([JobProgress(JOB, 1, 10.0, "")]), 9)
     assert buffer.due(10, 5)
     assert buffer.take().progress == [newer]
+
+
+def test_first_streamed_text_is_due_at_once_and_the_next_waits_for_company():
+    buffer = UpdateBuffer()
+    buffer.write(line(0), 0)
+    assert not buffer.due(0, SECOND)
+    buffer.write(line(BEFORE_FIRST_ROW + 1), 0)
+    assert buffer.due(0, SECOND)
+    buffer.take(now=0)
+    buffer.write(line(BEFORE_FIRST_ROW + 2), 1)
+    assert STREAM_INTERVAL_US <= buffer.due_at(SECOND) < 2 * STREAM_INTERVAL_US

@@ -128,7 +128,8 @@ def test_interrupted_step_loses_its_text(app, t, ending):
 def test_step_that_has_timed_out_adds_nothing(app, t):
     resumed, has_written = threading.Event(), threading.Event()
 
-    def slow():
+    @app.task(timeout="20ms", retry=1)
+    def slow() -> None:
         say("early")
         resumed.wait(WAIT_SECONDS)
         say("late")
@@ -142,7 +143,7 @@ def test_step_that_has_timed_out_adds_nothing(app, t):
     @app.task
     def answer(flow: Flow) -> None:
         with suppress(StepFailed):
-            flow.step(slow, timeout="20ms", retry=1)
+            flow.step(slow.call())
         flow.step(fallback)
 
     job = answer.enqueue()

@@ -16,19 +16,23 @@ coalesce((select u.epoch from relet.running u where u.job_id = {id}),
 
 -- name: stream_news
 -- For each reader, return a page of rows (primary key), and the job's claim and progress if either has changed.
--- The scan ends before the real log of the latest claim, so a reader that is up to date costs no more than a lookup.
+-- The reader's claim and the later ones are scanned apart, so that a reader that is up to date never scans the real log.
+-- The keys of a page pass through JSON, because SQLite has no lateral join.
 with reader as materialized (
     select p.key as place, substr(:packed, 16 * p.key + 1, 16) as id, json_extract(p.value, '$[1]') as epoch,
            json_extract(p.value, '$[2]') as n, json_extract(p.value, '$[3]') as stamp
     from json_each(:positions) p),
 head as materialized (select a.*, relet.stream_claim(a.id) as claim from reader a)
 select h.place, 1, l.epoch, l.n, l.fields, null
-from head h cross join relet.log_line l
-where l.job_id = h.id and (l.epoch, l.n) in (
-    select k.epoch, k.n from relet.log_line k
-    where k.job_id = h.id and (k.epoch, k.n) > (h.epoch, h.n) and k.n < relet.stream_end()
-      and (k.epoch, k.n) < (coalesce(h.claim, 2147483647), relet.stream_end())
-    order by k.epoch, k.n limit :limit)
+from head h cross join json_each((
+    select json_group_array(json_array(k.epoch, k.n)) from (
+        select s.epoch, s.n from relet.log_line s
+        where s.job_id = h.id and s.epoch = h.epoch and s.n > h.n and s.n < relet.stream_end()
+        union all
+        select s.epoch, s.n from relet.log_line s where s.job_id = h.id and s.epoch > h.epoch and s.n < relet.stream_end()
+        order by 1, 2 limit :limit) k)) page
+cross join relet.log_line l
+where l.job_id = h.id and l.epoch = json_extract(page.value, '$[0]') and l.n = json_extract(page.value, '$[1]')
 union all
 select h.place, 0, h.claim, case when r.job_id is null then -1 else coalesce(r.progress_at, 0) end as latest,
        coalesce(r.message, f.message), coalesce(r.percent, f.percent)

@@ -8,7 +8,6 @@ with reader as materialized (
 head as materialized (select a.*, relet.stream_claim(a.id) as claim from reader a)
 select h.place, 1, l.epoch, cast(l.n as bigint), l.fields, cast(null as float8)
 from head h cross join lateral (
-    -- A bound on both columns at once does not end an index scan, so later claims have a scan of their own.
     select * from (
         (select k.epoch, k.n, k.fields from relet.log_line k
          where h.claim is distinct from h.epoch and k.job_id = h.id and k.epoch > h.epoch and k.n < relet.stream_end()
