@@ -1,4 +1,4 @@
-"""What `relet doctor`, a starting worker and a sender say about the features of RabbitMQ that do not carry over."""
+"""What `relet doctor`, a starting worker and a sender say about the features of a broker that do not carry over."""
 
 import re
 
@@ -65,6 +65,21 @@ def test_feature_is_named_with_its_replacement(celery, settings, pattern):
     (finding,) = findings(celery)
 
     assert re.search(pattern, finding)
+
+
+@pytest.mark.parametrize("acknowledges_failures", [False, True])
+@pytest.mark.parametrize("broker", ["sqs", "amqp"])
+def test_features_of_sqs_are_named_only_for_that_broker(celery, broker, acknowledges_failures):
+    celery.conf.broker_url = f"{broker}://unused:unused@127.0.0.1:9"
+
+    @celery.task(acks_late=True, acks_on_failure_or_timeout=acknowledges_failures, shared=False)
+    def flaky(): ...
+
+    patterns = ["DeduplicationId.*idempotency_key=", "GroupId.*order=", "DelaySeconds.*countdown=", "SQS.*on_dead"]
+    if not acknowledges_failures:
+        patterns.append("backoff_policy.*autoretry_for=")
+    for pattern, finding in zip(patterns if broker == "sqs" else [], findings(celery), strict=True):
+        assert re.search(pattern, finding)
 
 
 def test_harmless_configuration_is_quiet(celery):

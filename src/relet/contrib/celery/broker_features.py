@@ -1,4 +1,4 @@
-"""Find what RabbitMQ does for an application besides routing within it. Relet imitates none of that."""
+"""Find what RabbitMQ or SQS does for an application besides routing within it. Relet imitates none of that."""
 
 from __future__ import annotations
 
@@ -48,6 +48,19 @@ _ARGUMENTS_OF_OPTIONS = {
     "max_length": "x-max-length",
     "max_length_bytes": "x-max-length-bytes",
 }
+_SQS_FEATURES = (
+    (
+        "Relet ignores the MessageDeduplicationId of SQS, so a repeated call runs again",
+        "enqueue a native task with idempotency_key=",
+    ),
+    (
+        "Relet ignores the MessageGroupId of SQS, and runs the tasks of a .fifo queue side by side",
+        "use a native task with order=, or with fair_by= in place of a fair queue",
+    ),
+    ("Relet ignores the DelaySeconds of SQS, in a call or on a queue, so the task runs at once", "pass countdown="),
+    ("no failed task reaches a dead-letter queue of SQS", _USE_DEAD_LETTERS),
+)
+"""These are set in single calls or at AWS, so the application's settings do not show whether it uses them."""
 
 
 def find_broker_features(celery: Any) -> Findings:
@@ -62,6 +75,7 @@ def find_broker_features(celery: Any) -> Findings:
         *_ignored_arguments(queues),
         *_expirations(calls),
         *_consumer_steps(celery),
+        *_sqs_features(celery),
     ):
         yield warning(CELERY_ADVICE_CHECK, found, instead)
 
@@ -146,3 +160,21 @@ def _consumer_steps(celery: Any) -> Iterator[tuple[str, str]]:
             f"the consumer step {', '.join(names)} gets no messages from Relet, and ends Celery's worker at its start",
             "read those messages in a process of its own, with a kombu.Connection to your broker",
         )
+
+
+def _sqs_features(celery: Any) -> Iterator[tuple[str, str]]:
+    conf = celery.conf
+    if not str(conf.broker_transport or conf.broker_write_url).lower().startswith("sqs"):
+        return
+    yield from _SQS_FEATURES
+    if any(map(_leaves_failures_unacknowledged, celery.tasks.values())):
+        yield (
+            "unlike SQS, Relet does not deliver a failed task again for acks_on_failure_or_timeout=False or a backoff_policy",
+            "give the task autoretry_for=, retry_backoff= and max_retries=",
+        )
+
+
+def _leaves_failures_unacknowledged(task: Any) -> bool:
+    # Newer versions of Celery split the option in two.
+    options = (getattr(task, name, task.acks_on_failure_or_timeout) for name in ("acks_on_failure", "acks_on_timeout"))
+    return bool(task.acks_late) and not all(options)
