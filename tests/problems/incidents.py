@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID
 
+import pytest
 from msgspec.structs import replace
 
 from relet import App, Flow, Reject
@@ -165,6 +166,22 @@ def worker_hangs(shop: Shop) -> Repair:
     session = shop.start_worker("hung", lease_us=MINUTE)
     shop.store.renew(session, MINUTE, SessionStats(turned_at=shop.store.now() - HOUR))
     return lambda: shop.stop_worker(session)
+
+
+@causes(Kind.RESULTS_REFUSED)
+def store_refuses_results(shop: Shop) -> Repair:
+    session = shop.start_worker("stuck")
+    shop.store.renew(session, LEASE_US, SessionStats(refused=10))
+    return lambda: shop.store.renew(session, LEASE_US, SessionStats())
+
+
+@causes(Kind.SEQUENCES_BEHIND)
+def move_leaves_a_sequence_behind(shop: Shop) -> Repair:
+    if isinstance(shop.bed, SqliteBed):
+        pytest.skip("only PostgreSQL has sequences")
+    shop.app.emit("approved")
+    shop.bed.rows("select setval('relet.event_seq', 1, false)")
+    return lambda: shop.bed.rows(shop.problems()[0].next.partition(": ")[2])
 
 
 @causes(Kind.WORKER_FAILING)

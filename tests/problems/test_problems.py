@@ -15,6 +15,7 @@ from relet.operations.problems.kinds import Kind
 from relet.operations.problems.snapshot import read_snapshot
 from relet.rules.why.jobs import JobSituation
 from relet.store.open import open_store
+from relet.store.port.values import SessionStats
 from tests.docs.pages import ROOT
 from tests.problems import incidents
 from tests.problems.incidents import INCIDENTS, Incident, Shop
@@ -120,6 +121,21 @@ def test_unreachable_postgres_host_is_reported_with_the_time_it_was_found_down(m
 
     assert (problem.kind, problem.since_at) == (Kind.CLUSTER_DEGRADED, recorded_at)
     assert node_health_tasks(lambda: store, migrated_pg_url) == []
+
+
+def test_refused_results_become_critical_and_explain_a_worker_that_seems_hung(shop: Shop):
+    session = shop.start_worker("stuck")
+    beat = SessionStats(refused=10, turned_at=shop.store.now())
+    shop.store.renew(session, MINUTE, beat)
+    (first,) = find_problems(read_snapshot(shop.store))
+    assert (first.severity, first.alert_severity, first.advisory) == ("warning", None, True)
+
+    shop.advance(6 * MINUTE)
+    shop.store.renew(session, MINUTE, beat)
+
+    (later,) = find_problems(read_snapshot(shop.store))
+    assert (later.key, later.alert_severity, later.since_at) == ("results_refused:stuck", "critical", first.since_at)
+    assert [effect.kind for effect in later.effects] == [Kind.WORKER_HUNG]
 
 
 def test_related_problems_are_grouped_and_given_their_highest_severity(shop: Shop):

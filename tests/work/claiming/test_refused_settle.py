@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from relet import App, Context
+from relet.settings import Settings
 from tests.support.waiting import until
 
 REFUSE = {
@@ -71,3 +72,30 @@ def test_worker_keeps_running_other_jobs_when_one_result_cannot_be_saved(url, mo
             execute(url, REPAIR)
             children[0].result("45s")
     assert len(children) == 1
+
+
+@pytest.mark.slow
+def test_worker_whose_slots_are_stuck_on_duplicate_results_is_a_problem_until_they_are_saved(url, monkeypatch):
+    monkeypatch.setattr("relet.work.claiming.bisection.RETRY_DELAY_US", 200_000)
+    app = App(settings=Settings.load({"url": url, "slots": 2, "heartbeat": "200ms"}, env={}))
+
+    @app.task(name="mail")
+    def mail() -> None: ...
+
+    def edit(statement):
+        execute(url, {"postgres": [statement], "sqlite": [statement.replace("relet.", "relet_")]})
+
+    def problems():
+        return " ".join(problem.what for problem in app.status().problems if problem.kind == "results_refused")
+
+    with app:
+        jobs = [mail.enqueue() for _ in range(2)]
+        edit(
+            "insert into relet.finished (job_id, outcome, epoch, attempt, finished_at) "
+            "select job_id, 'succeeded', 0, 0, ready_at from relet.ready"
+        )
+        with app.worker():
+            until(lambda: "refusing 2 results" in problems())
+            edit("delete from relet.finished")
+            until(lambda: not problems())
+            assert [job.state for job in jobs] == ["succeeded"] * 2

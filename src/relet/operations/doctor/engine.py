@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import closing
+from importlib.util import find_spec
 from typing import NamedTuple
 
 from relet.errors import TablesMissing
@@ -76,6 +77,20 @@ def check_alembic(context: DoctorInput) -> Findings:
             "import include_name from relet.contrib.alembic, and pass include_name=include_name to context.configure() "
             "in env.py or to Flask-Migrate's Migrate(). If you have done so, ignore this warning: doctor cannot see the "
             "filter, and --strict does not count it",
+        )
+
+
+def check_dbbackup(context: DoctorInput) -> Findings:
+    """Say how to restore with django-dbbackup, whose `pg_restore --clean` cannot drop the primary key of a partition."""
+    if (schema := context.health.get("schema_name")) and find_spec("dbbackup"):
+        advice = (
+            f'before a restore, stop all programs and run: alter schema "{schema}" rename to "{schema}_old"; '
+            "drop that schema when the restore has succeeded"
+        )
+        yield note(
+            "restore",
+            "django-dbbackup is installed: its dbrestore fails and restores nothing in a database that has Relet's tables",
+            "restore into an empty database" if schema == "public" else advice,
         )
 
 
@@ -152,7 +167,17 @@ def check_postgres(context: DoctorInput) -> Findings:
     yield from _check_connection_need(context)
     yield from _check_notifications(context)
     yield from _check_old_snapshot(context)
-    if health.get("logical_replication"):
+    yield from _check_replication(context)
+
+
+def _check_replication(context: DoctorInput) -> Findings:
+    if slots := ", ".join(context.health.get("slots_without_publication", ())):
+        yield note(
+            "replication",
+            f"the logical slot {slots} may copy Relet's tables, so daily partitions are neither created nor dropped",
+            "old jobs are deleted row by row, which is slower; once a move has ended, remove its slot",
+        )
+    elif context.health.get("logical_replication"):
         yield note(
             "replication",
             "logical replication covers Relet's tables, so daily partitions are neither created nor dropped",

@@ -17,6 +17,7 @@ from relet.operations.doctor.engine import (
     ALEMBIC_CHECK,
     check_alembic,
     check_clock,
+    check_dbbackup,
     check_engine,
     check_nodes,
     check_outbox_exposure,
@@ -47,7 +48,8 @@ _LEVELS = {"critical": "bad", "warning": "warning", "info": "note"}
 _KINDS_BY_CHECK = {
     "node": (Kind.NODE_UNAVAILABLE,),
     "nodes": (Kind.CLUSTER_DEGRADED,),
-    "workers": (Kind.NO_WORKER, Kind.WORKER_HUNG, Kind.WORKER_FAILING),
+    "sequences": (Kind.SEQUENCES_BEHIND,),
+    "workers": (Kind.NO_WORKER, Kind.WORKER_HUNG, Kind.WORKER_FAILING, Kind.RESULTS_REFUSED),
     "leases": (Kind.WORKER_LOST,),
     "seats": (Kind.SEAT_AT_RISK,),
     "queues": (
@@ -204,6 +206,7 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_store_exposure,
     check_outbox_exposure,
     check_alembic,
+    check_dbbackup,
     check_clock,
     check_nodes,
     check_queue_limit_names,

@@ -26,6 +26,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.no_worker,
     workers.lost_workers,
     workers.hung_workers,
+    workers.refused_results,
     workers.failing_workers,
     workers.seats_at_risk,
     queues.stalled_queues,
@@ -57,6 +58,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     deliveries.failing_alerts,
     tokens.expiring_tokens,
     store.node_problems,
+    store.sequences_behind,
     store.jobs_left_behind,
 )
 

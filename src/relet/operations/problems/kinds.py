@@ -21,7 +21,9 @@ class Kind(StrEnum):
 
     NODE_UNAVAILABLE = auto()
     CLUSTER_DEGRADED = auto()
+    SEQUENCES_BEHIND = auto()
     NO_WORKER = auto()
+    RESULTS_REFUSED = auto()
     UNDO_FAILED = auto()
     QUEUE_UNSERVED = auto()
     QUEUE_PAUSED = auto()

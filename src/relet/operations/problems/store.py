@@ -52,6 +52,18 @@ def node_problems(snapshot: Snapshot) -> Problems:
         yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, healthy_at, "/nodes")
 
 
+def sequences_behind(snapshot: Snapshot) -> Problems:
+    """Report the sequences that were not copied with their tables, as logical replication leaves them."""
+    if behind := snapshot.store.insights.sequences_behind():
+        what = (
+            "sequences are behind the stored rows, so flows can miss events, jobs can lose their order, "
+            f"and writes can fail: {', '.join(behind.names)}"
+        )
+        advice = f"run this as the owner: {behind.repair}"
+        since_at = min(behind.written_at or snapshot.facts.store_created_at, snapshot.now)
+        yield Problem(Kind.SEQUENCES_BEHIND, "", "critical", what, advice, since_at, "/health")
+
+
 def jobs_left_behind(snapshot: Snapshot) -> Problems:
     """Report jobs that are still in the project's previous database, after the project has switched to a new one."""
     if snapshot.project is None:

@@ -1,4 +1,4 @@
-"""Detect workers that are missing, lost, hung or failing."""
+"""Detect workers that are missing, lost, hung or failing, or whose results the store refuses."""
 
 from __future__ import annotations
 
@@ -150,7 +150,29 @@ def hung_workers(snapshot: Snapshot) -> Problems:
             )
             page = page_of("workers", name)
             quiet = snapshot.is_recent(polled_at)
-            yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page, quiet=quiet)
+            causes = (Kind.RESULTS_REFUSED.key(name),)
+            yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page, causes, quiet=quiet)
+
+
+def refused_results(snapshot: Snapshot) -> Problems:
+    """Report workers that cannot save the outcomes of some runs, although the store accepts their heartbeats."""
+    alive = {worker.name for worker in snapshot.workers if worker.live}
+    for name, jobs, since_at in snapshot.store.insights.refused_results():
+        if name not in alive:
+            continue
+        is_recent = snapshot.is_recent(since_at)
+        yield Problem(
+            Kind.RESULTS_REFUSED,
+            name,
+            "warning" if is_recent else "critical",
+            f"the store keeps refusing {plural(jobs, 'result')} of worker {name}; such a job stays running",
+            'fix the error that the worker logs after "the store refuses to record its outcome"; '
+            "leave the worker running, because a restart would run these jobs again",
+            since_at,
+            page_of("workers", name),
+            quiet=is_recent,
+            advisory=True,
+        )
 
 
 def failing_workers(snapshot: Snapshot) -> Problems:

@@ -143,6 +143,24 @@ class WorkerExit(NamedTuple):
     cause: str
 
 
+class RefusedResults(NamedTuple):
+    """The results of a worker that the store keeps refusing to save."""
+
+    worker: str
+    jobs: int
+    since_at: int
+
+
+class SequencesBehind(NamedTuple):
+    """The PostgreSQL sequences whose next number is not above those in the stored rows."""
+
+    names: list[str]
+    written_at: int
+    """When the last of those rows was written, or 0 if that is unknown."""
+    repair: str
+    """The SQL statement that advances the sequences."""
+
+
 class ProblemFacts(NamedTuple):
     """The data from which operational problems are detected, such as stuck jobs and failing queues.
 

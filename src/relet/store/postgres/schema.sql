@@ -83,12 +83,11 @@ create table relet.ready (
     autovacuum_vacuum_insert_scale_factor = 0.2,
     autovacuum_vacuum_cost_delay = 0
 );
-create unique index ready_job on relet.ready (job_id);
+-- Migration services copy only the inserts of a table that has no primary key.
+alter table relet.ready add constraint ready_job primary key (job_id);
 create index ready_tenant on relet.ready (queue, rank, tenant, seq) where tenant is not null;
 -- Positions are not unique, because two tenants may get the same one.
 create index ready_place on relet.ready (queue, rank, seq);
--- Logical replication needs this, because the table has no primary key.
-alter table relet.ready replica identity using index ready_job;
 
 -- The jobs that wait for a time: delayed jobs, retries, and flows that sleep or wait.
 create table relet.scheduled (
@@ -288,7 +287,9 @@ create table relet.session (
     gathering text,                     -- The sizes of the chunks that it is gathering, as a JSON object by task name.
     retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
     is_burst integer not null default 0, -- 1 if it exits when no job is left.
-    verb_at bigint                      -- When it was first asked to drain or stop.
+    verb_at bigint,                     -- When it was first asked to drain or stop.
+    refused integer,                    -- How many of its results the store keeps refusing. Null for older workers.
+    refused_at bigint                   -- Since when `refused` has been above 0.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
 -- Finds the workers that `ring` can wake.
 create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
@@ -2362,7 +2363,18 @@ create function relet.finished_early(low uuid, since bigint, most integer) retur
     select job_id from relet.finished where job_id >= low and finished_at < since limit most
 $$;
 
--- Returns whether this database publishes the partitioned tables, or subscribes to them. Logical replication does not
+-- Returns this database's lasting logical slots whose plug-in needs no publication, such as those of pglogical and AWS
+-- DMS. PostgreSQL does not know which tables their readers copy.
+create function relet.slots_without_publication() returns setof text language plpgsql stable
+    set search_path = pg_catalog, pg_temp as $$
+begin
+    return query select s.slot_name::text from pg_replication_slots s
+                 where s.database = current_database() and s.plugin <> 'pgoutput' and not s.temporary order by 1;
+exception when insufficient_privilege then
+    return;
+end $$;
+
+-- Returns whether the partitioned tables may be replicated from this database, or to it. Logical replication does not
 -- copy DDL. A subscriber stops at a row for a partition that it lacks, and at a row that `retire` moves out of a
 -- partition that it still has.
 create function relet.is_replicated() returns boolean language sql stable set search_path = pg_catalog, pg_temp as $$
@@ -2371,7 +2383,58 @@ create function relet.is_replicated() returns boolean language sql stable set se
         where c.oid = any(array['relet.job', 'relet.job_other', 'relet.finished', 'relet.finished_other']::regclass[])
           and ((n.nspname, c.relname) in (select p.schemaname, p.tablename from pg_publication_tables p)
                or c.oid in (select s.srrelid from pg_subscription_rel s)))
+        or exists (select 1 from relet.slots_without_publication())
 $$;
+
+-- Returns the sequences that are behind the stored rows, as after logical replication. Each comes with the value that it
+-- needs, and the time of the last row that is ahead of it. With `sample`, each scan stops after that many rows, so
+-- `needed` may be too low. A sequence is skipped if the caller may not read it or its tables.
+create function relet.sequences_behind(sample bigint default null) returns table (name text, needed bigint, written_at bigint)
+language plpgsql set jit = off as $$
+declare
+    numbers text;
+begin
+    for name, numbers in values
+        -- The newest rows show a small gap. The others still show a large one after more rows have been written.
+        ('relet.event_seq', '
+            (select greatest(number, position), said_at from relet.event order by id desc limit $1)
+            union all (select greatest(number, position), said_at from relet.event order by id limit $1)
+            union all (select event_mark, created_at from relet.job order by id desc limit $1)
+            union all (select round_mark, round_at from relet.flow order by job_id desc limit $1)
+            union all (select event_position, started_at from relet.step where round = 0 order by name limit $1)
+            union all (select greatest(s.event_position, (select j.event_mark from relet.job j where j.id = s.job_id)), s.started_at
+                       from relet.step s where s.kind = ''wait'' and s.state = ''open'' order by s.name limit $1)'),
+        -- The positions of a statement's jobs begin after the number that it has drawn.
+        ('relet.order_seq', '
+            (select order_place - 1, since from relet.waiting order by job_id desc limit $1)
+            union all (select order_place - 1, since from relet.waiting where order_key is not null
+                       order by order_key desc, order_place desc limit $1)'),
+        -- The positions of a fair share do not come from the sequence.
+        ('relet.ready_seq', '
+            select seq, ready_at
+            from ((select seq, ready_at, tenant from relet.ready order by job_id desc limit $1)
+                  union all (select seq, ready_at, tenant from relet.ready order by job_id limit $1)) r
+            where tenant is null'),
+        ('relet.inbox_id_seq', 'select max(id), null::bigint from relet.inbox'),
+        ('relet.outbox_id_seq', 'select max(id), null::bigint from relet.outbox'),
+        ('relet.ran_id_seq', 'select max(id), null::bigint from relet.ran'),
+        ('relet.uncounted_id_seq', 'select max(id), null::bigint from relet.uncounted')
+    loop
+        begin
+            -- The sequence is read after the statement's snapshot was taken, so a concurrent insert is never ahead of it.
+            return query execute format('
+                select $2, max(r.number), max(r.at) from (%s) r (number, at)
+                where r.number >= (select s.last_value + s.is_called::integer * p.seqincrement
+                                   from %s s, pg_catalog.pg_sequence p where p.seqrelid = $2::regclass)
+                having count(*) > 0', numbers, name) using sample, name;
+        exception when insufficient_privilege or undefined_table then
+            null;
+        end;
+    end loop;
+end $$;
+
+-- These functions run with their caller's privileges. A database's default privileges may not include this grant.
+grant execute on function relet.slots_without_publication, relet.sequences_behind to public;
 
 -- Waits up to a second for the transactions that now hold a lock on one of the tables, and returns whether all of them
 -- have ended. It requests no lock, because every later statement would queue behind the request. NOWAIT is no

@@ -24,7 +24,9 @@ from relet.store.port.problems import (
     LateTask,
     LimitBacklog,
     ProblemFacts,
+    RefusedResults,
     RunningJob,
+    SequencesBehind,
     StuckJobs,
     StuckReason,
     TaskActivity,
@@ -165,6 +167,17 @@ class ProblemReading(StoreMethods):
     def drain_starts(self) -> list[tuple[list[str], int]]:
         """Return the queues of each worker that is draining or stopping, and since when it does."""
         return [(json.loads(queues), at) for queues, at in self._read_rows("problem_drains")]
+
+    def refused_results(self) -> list[RefusedResults]:
+        """Return the workers whose last heartbeat has reported results that the store keeps refusing."""
+        return [RefusedResults(*row) for row in self._read_rows("problem_refused_results")]
+
+    def sequences_behind(self) -> SequencesBehind | None:
+        """Return the sequences that a move of the database has left behind, judged by a sample of the rows.
+
+        Only PostgreSQL has sequences. Those that the role may not read are skipped.
+        """
+        return None
 
     def late_tasks(self, queue: str, until_at: int) -> list[LateTask]:
         """Return the tasks of the jobs that have been ready since `until_at` or longer.

@@ -367,6 +367,9 @@ from period p
 lookup join relet.figure f on f.step_us = :step_us and f.at = p.at and f.queue = :queue and f.task = :task
 where f.step_us > 0;
 
+-- name: problem_refused_results
+select s.worker, s.refused, s.refused_at from relet.session s where s.ended_at is null and s.refused > 0;
+
 -- name: problem_drains
 -- Return the queues of each worker that is draining or stopping, and since when it does.
 select s.queues, s.verb_at from relet.session s where s.ended_at is null and s.verb_at is not null;

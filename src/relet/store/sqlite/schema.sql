@@ -243,7 +243,9 @@ create table relet_session (
     outlasts_lease integer not null default 0, -- 1 if its jobs may go on past its lease in an outage.
     retention text,                     -- Its `keep_…` settings as JSON. Null for older workers, and once they have lapsed.
     is_burst integer not null default 0, -- 1 if it exits when no job is left.
-    verb_at integer                     -- When it was first asked to drain or stop.
+    verb_at integer,                    -- When it was first asked to drain or stop.
+    refused integer,                    -- How many of its results the store keeps refusing. Null for older workers.
+    refused_at integer                  -- Since when `refused` has been above 0.
 ) without rowid, strict;
 
 -- The state of a queue, which needs no row in order to have jobs. A paused queue starts no jobs, and a closed one

@@ -44,6 +44,8 @@ class Bisection:
     def __init__(self) -> None:
         self._parts: deque[Part] = deque()
         self._postponed: list[tuple[int, Part]] = []
+        self.unsaved: set[tuple[bytes, int]] = set()
+        """The job id and claim number of each settle that was postponed, until the store has answered it."""
 
     def next(self, now: int) -> Part | None:
         """Return the next part to retry, or None if none is due."""
@@ -69,6 +71,10 @@ class Bisection:
         """Make a part the next one to retry, because its turn got no reply."""
         self._parts.appendleft(part)
 
+    def answered(self, part: Part) -> None:
+        """Record that the store has accepted the turn of a part."""
+        self.unsaved.difference_update((settle.job_id, settle.epoch) for settle in part.settles)
+
     def refused(self, part: Part, now: int, *, is_data_error: bool) -> Settle | None:
         """Plan the next attempt for a part that the store has rejected.
 
@@ -88,6 +94,7 @@ class Bisection:
             return None
         if not is_data_error or part.original is not None or _simplified(culprit) == culprit:
             self._postponed.append((now + RETRY_DELAY_US, Part(part.session_id, (part.original or culprit,))))
+            self.unsaved.add((culprit.job_id, culprit.epoch))
             return None
         self._parts.appendleft(Part(part.session_id, (_simplified(culprit),), original=culprit))
         return culprit

@@ -66,6 +66,13 @@ order by 1;
 -- Return whether logical replication publishes the jobs of this database, or writes them.
 select relet.is_replicated();
 
+-- name: engine_slots_without_publication
+select relet.slots_without_publication();
+
+-- name: engine_sequences_behind
+-- Return the sequences that are behind a sample of the stored rows, and when the last such row was written.
+select s.name, s.written_at from relet.sequences_behind(:limit) s;
+
 -- On a full disk, an update of a row usually succeeds, and so does a row that fits into space which vacuum has freed. A
 -- temporary file always needs new space, and leaves nothing behind.
 

@@ -1,0 +1,256 @@
+"""Relet's tables under a team's own tools: migration services, logical slots, restores and two-phase commit."""
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from relet import App, Flow
+from relet.clock import DAY
+from relet.job.job import Options
+from relet.operations.doctor.examine import check_store
+from relet.records.status import Finding
+from relet.store.postgres.open import migrate_postgres, open_postgres
+from relet.store.postgres.store import SEQUENCE_SAMPLE, PostgresStore
+from tests.docs.pages import ROOT
+from tests.store.helpers import Worker, put, put_new
+from tests.store.postgres.conftest import Raw
+from tests.store.postgres.test_migration_locks import migrate_to
+from tests.store.postgres.test_privileges import CreateRole, create_role, url_for
+from tests.store.postgres.test_retention import WEEK, Calendar
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
+
+__all__ = ["create_role"]
+
+KEYLESS = """select relname from pg_class c where relnamespace = 'relet'::regnamespace and relkind in ('r', 'p')
+             and not exists (select from pg_index where indrelid = c.oid and indisprimary)"""
+
+
+@pytest.fixture
+def url(new_migrated_pg_url: str) -> str:
+    return new_migrated_pg_url
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    settings = {"wal_level": "logical", "max_prepared_transactions": "2", "fsync": "off"}
+    with PostgresServer.launch(settings=settings) as launched:
+        yield launched
+
+
+def new_store_on(server: PostgresServer) -> str:
+    url = server.url(server.create_database())
+    migrate_postgres(url)
+    return url
+
+
+def findings(url: str, check: str) -> list[Finding]:
+    with App(url) as app, closing(app.open_store()) as store:
+        return [finding for finding in check_store(store, app.settings, app.clock) if finding.check == check]
+
+
+def names_behind(store: PostgresStore) -> list[str]:
+    behind = store.insights.sequences_behind()
+    return behind.names if behind else []
+
+
+def test_every_table_has_a_primary_key(raw: Raw):
+    assert raw.execute(KEYLESS).fetchall() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_own_key", [False, True])
+def test_migration_builds_no_index_and_accepts_an_administrators_key(pg_url: str, has_own_key: bool):
+    files = "select pg_relation_filenode(indexrelid) from pg_index where indrelid = 'relet.ready'::regclass order by 1"
+    migrate_to(pg_url, 52)
+    with psycopg.connect(pg_url, autocommit=True) as raw:
+        assert raw.execute(KEYLESS).fetchall() == [("ready",)]
+        if has_own_key:
+            raw.execute("alter table relet.ready add primary key (job_id)")
+        before = raw.execute(files).fetchall()
+
+        migrate_to(pg_url, 53)
+
+        assert raw.execute(KEYLESS).fetchall() == []
+        assert raw.execute(files).fetchall() == before
+
+
+@pytest.mark.system
+def test_partitions_stay_as_they_are_only_while_this_database_has_a_lasting_slot_of_another_plugin(
+    server: PostgresServer,
+):
+    url = new_store_on(server)
+    create_slot = "select pg_create_logical_replication_slot(%s, %s, %s)"
+    with psycopg.connect(server.admin_url, autocommit=True) as other:
+        other.execute(create_slot, ("elsewhere", "test_decoding", False))
+    with psycopg.connect(url, autocommit=True) as raw, closing(open_postgres(url)) as store:
+        for slot in (
+            ("native", "pgoutput", False),
+            ("brief", "test_decoding", True),
+            ("service", "test_decoding", False),
+        ):
+            raw.execute(create_slot, slot)
+        calendar = Calendar(raw, store)
+        worker = Worker(store, lease_us=100 * DAY)
+        copied = calendar.partitions()
+        for days_us in (5 * DAY, WEEK + 4 * DAY):  # The second job has no daily partition.
+            put(store, calendar.new())
+            worker.end(worker.take())
+            calendar.advance(days_us)
+
+        assert calendar.partitions() == copied
+        assert calendar.rows("job") == 0
+        (finding,) = findings(url, "replication")
+        assert finding.level == "note"
+        assert re.search("slot service may.*row by row", finding.found + finding.next)
+
+        raw.execute("select pg_drop_replication_slot('service')")
+        calendar.advance(DAY)
+        assert calendar.partitions()[-1] > copied[-1]
+
+
+def test_check_covers_every_sequence(raw: Raw):
+    ((source,),) = raw.execute("select prosrc from pg_proc where oid = 'relet.sequences_behind'::regproc")
+    sequences = raw.execute("select sequencename from pg_sequences where schemaname = 'relet'")
+
+    assert set(re.findall(r"'relet\.(\w+_seq)'", str(source))) == {name for (name,) in sequences}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("schema", ["relet", "shop_jobs"])
+def test_doctor_prints_the_statement_that_repairs_all_sequences(pg_url: str, schema: str):
+    url = f"{pg_url}?schema={schema}"
+    migrate_postgres(url)
+    names = ["event_seq", "order_seq", "ready_seq", "inbox_id_seq"]
+    with App(url) as app, psycopg.connect(pg_url, autocommit=True) as raw:
+
+        @app.task(name="post")
+        def post() -> None: ...
+
+        app.emit("approved")
+        post.enqueue()
+        for _ in range(3):
+            post.options(order="account").enqueue()
+        raw.execute(f"insert into {schema}.inbox (task) values ('post')".encode())
+        assert findings(url, "sequences") == []
+        for name in names:
+            raw.execute(f"alter sequence {schema}.{name} restart".encode())
+
+        (finding,) = findings(url, "sequences")
+        assert finding.level == "bad"
+        assert re.findall(r"\w+_seq", finding.found) == names
+
+        raw.execute(finding.next.partition(": ")[2].encode())
+        assert findings(url, "sequences") == []
+
+
+@pytest.mark.slow
+def test_worker_logs_a_sequence_that_only_a_waiting_flow_is_ahead_of(url: str, raw: Raw):
+    logged: list[str] = []
+
+    def emit(event: str, /, **fields: object) -> None:
+        if event == "store.sequences_behind":
+            logged.append(str(fields["repair"]))
+
+    with App(url) as app:
+
+        @app.task(name="expense")
+        def expense(flow: Flow) -> bool:
+            return flow.wait_for("approved", bool, timeout="7d")
+
+        raw.execute("select setval('relet.event_seq', 5000)")
+        job = expense.enqueue()
+        with app.worker(emit=emit):
+            until(lambda: job.state == "scheduled")
+        assert not logged
+        raw.execute("alter sequence relet.event_seq restart")
+        app.enqueue_many([expense.options(delay="1d").call() for _ in range(SEQUENCE_SAMPLE + 1)])
+
+        with app.worker(emit=emit):
+            raw.execute(until(lambda: logged)[0].encode())
+            app.emit("approved")
+            assert job.result("45s") is True
+
+
+def test_fair_positions_and_a_sequence_that_was_restarted_high_enough_are_not_reported(store: PostgresStore, raw: Raw):
+    put_new(store)
+    for _ in range(3):
+        put_new(store, queue="fair", options=Options(fair="acme"))
+    assert raw.execute("select max(seq) > 100 from relet.ready").fetchone() == (True,)
+
+    raw.execute("alter sequence relet.ready_seq restart with 2")
+    assert names_behind(store) == []
+
+    raw.execute("alter sequence relet.ready_seq restart with 1")
+    assert names_behind(store) == ["relet.ready_seq"]
+
+
+@pytest.mark.slow
+def test_checks_skip_what_the_role_may_not_read(url: str, store: PostgresStore, raw: Raw, create_role: CreateRole):
+    role = create_role("grant usage on schema relet to {role}; grant select on all tables in schema relet to {role}")
+    put_new(store)
+    raw.execute("alter sequence relet.ready_seq restart; revoke select on pg_replication_slots from public")
+    assert findings(url_for(url, role), "sequences") == []
+
+    raw.execute(f"grant select on relet.ready_seq to {role}".encode())
+    assert findings(url_for(url, role), "sequences")
+
+
+@pytest.mark.slow
+def test_check_of_sequences_reads_a_bounded_number_of_rows(url: str, store: PostgresStore):
+    rows_read = (
+        "select sum(pg_stat_get_xact_tuples_returned(oid)) from pg_class where relnamespace = 'relet'::regnamespace"
+    )
+    with App(url) as app:
+
+        @app.task(name="post")
+        def post() -> None: ...
+
+        app.enqueue_many([call for _ in range(2000) for call in (post.call(), post.options(order="account").call())])
+    with vars(store)["_db"].read() as tx:
+        tx.all("engine_sequences_behind", limit=SEQUENCE_SAMPLE)
+        ((read,),) = tx.connection.execute(rows_read)
+
+    assert SEQUENCE_SAMPLE <= read <= 10 * SEQUENCE_SAMPLE
+
+
+def test_doctor_says_how_to_restore_if_dbbackup_is_installed(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    assert findings(url, "restore") == []
+    (tmp_path / "dbbackup.py").touch()
+    monkeypatch.syspath_prepend(tmp_path)
+
+    (finding,) = findings(url, "restore")
+
+    assert finding.level == "note"
+    assert 'alter schema "relet" rename' in finding.next
+    assert findings(f"sqlite:///{tmp_path}/jobs.db", "restore") == []
+
+
+@pytest.mark.system
+def test_two_phase_commit_needs_the_documented_setting(server: PostgresServer):
+    (setting,) = re.findall("`(set local relet_wake.+?)`", (ROOT / "docs/reference/atomic-tasks.md").read_text())
+    url = new_store_on(server)
+    with App(url) as app, psycopg.connect(url) as connection, closing(open_postgres(url)) as store:
+
+        @app.task(name="mail")
+        def mail() -> None: ...
+
+        Worker(store)
+        connection.execute("""update relet.session set asleep = 1, tasks = '["mail"]', queues = '[]'""")
+        connection.commit()
+        connection.execute("select")
+        mail.options(tx=connection).enqueue()
+        with pytest.raises(psycopg.Error, match="cannot PREPARE"):
+            connection.execute("prepare transaction 'refused'")
+
+        connection.tpc_begin("accepted")
+        connection.execute(setting)
+        job = mail.options(tx=connection).enqueue()
+        connection.tpc_prepare()
+        connection.tpc_commit()
+
+        assert job.state == "ready"
