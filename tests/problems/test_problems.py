@@ -138,6 +138,18 @@ def test_refused_results_become_critical_and_explain_a_worker_that_seems_hung(sh
     assert [effect.kind for effect in later.effects] == [Kind.WORKER_HUNG]
 
 
+def test_jobs_that_wait_behind_a_refused_result_are_listed_under_it(shop: Shop):
+    for _ in range(2):
+        shop.app.tasks["work"].options(order="account").enqueue()
+    assert shop.worker.claim(("work",))
+    shop.advance(6 * MINUTE)
+    assert [problem.kind for problem in shop.problems()] == [Kind.LONG_RUN]
+
+    shop.store.renew(shop.worker.session_id, DAY, SessionStats(refused=1))
+
+    assert [problem.kind for problem in shop.problems()] == [Kind.RESULTS_REFUSED]
+
+
 def test_related_problems_are_grouped_and_given_their_highest_severity(shop: Shop):
     shop.stop_worker()
     assert [problem.severity for problem in shop.problems()] == ["warning"]

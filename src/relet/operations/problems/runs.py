@@ -89,7 +89,7 @@ def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[Running
         f"if the oldest hangs, requeue it: relet jobs release {id_text(first.id)}; "
         f"then let the task report progress, or give it {TIMEOUT_ADVICE}"
     )
-    causes = (Kind.WORKER_HUNG.key(first.worker),)
+    causes = (Kind.RESULTS_REFUSED.key(first.worker), Kind.WORKER_HUNG.key(first.worker))
     is_critical = any(run.progress_at > run.claimed_at or is_overdue(snapshot, run) for run in holders)
     severity = "critical" if is_critical else "warning"
     cause = Problem(Kind.LONG_RUN, first.task, severity, what, advice, first.claimed_at, "/workers", causes)
