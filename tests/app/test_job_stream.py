@@ -209,8 +209,8 @@ def test_idle_reader_does_not_scan_the_log_of_its_job():
 
     def steps_of_poll(job):
         steps = []
-        with app._shared_store.use() as store:
-            connection = store.db.driver.connection
+        with app._shared_store.use() as store, store.transaction() as tx:
+            connection = tx.connection
         connection.set_progress_handler(lambda: steps.append(1), 1)
         assert not app._shared_store._stream_news([StreamPosition(job.id.bytes, 1, BEFORE_FIRST_ROW + 1, -1)])
         connection.set_progress_handler(None, 1)
