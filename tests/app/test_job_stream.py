@@ -111,7 +111,9 @@ def test_no_text_can_forge_an_event():
         event, _ = speak.enqueue([text]).stream()
     cursor, kind, data, blank = event.sse.splitlines()
     assert (cursor, kind, blank) == (f"id: {event.cursor}".encode(), b"event: text", b"")
-    assert json.loads(data.removeprefix(b"data: "))["text"] == speak.run_now([text]).streamed == text
+    fields = json.loads(data.removeprefix(b"data: "))
+    assert fields["text"] == speak.run_now([text]).streamed == text
+    assert (fields["replaces"], fields["cut"]) == (True, False)
 
 
 @pytest.mark.parametrize(("piece", "times", "kept"), [("€€", 500, 666), ("ab", 1000, 2000), ("ab", 1001, 2000)])

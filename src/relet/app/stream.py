@@ -31,7 +31,7 @@ OWN_POLL_US = 100 * MS
 _CURSOR = re.compile(r"([0-9a-f]{8})-([0-9]{1,9})-([0-9]{1,10})-([0-9]{1,9})")
 
 
-class StreamEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+class StreamEvent(msgspec.Struct, frozen=True):
     """An event of `job.stream()`. It never holds a log line or an error, so you can pass it on to the job's owner."""
 
     kind: Literal["text", "progress", "idle", "end"]
