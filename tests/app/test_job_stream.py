@@ -211,9 +211,9 @@ def test_idle_reader_does_not_scan_the_log_of_its_job():
 
     def steps_of_poll(job):
         steps = []
-        with app._shared_store.use() as store, store.transaction() as tx:
+        with app._shared_store.use() as store, store._db.long_transaction() as tx:
             connection = tx.connection
-        connection.set_progress_handler(lambda: steps.append(1), 1)
+        connection.set_progress_handler(lambda: bool(steps.append(1)), 1)
         assert not app._shared_store._stream_news([StreamPosition(job.id.bytes, 1, BEFORE_FIRST_ROW + 1, -1)])
         connection.set_progress_handler(None, 1)
         return len(steps)
