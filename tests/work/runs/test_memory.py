@@ -186,7 +186,8 @@ def test_many_runs_create_no_reference_cycles(app: App, tmp_path: Path) -> None:
         return gc.collect()
 
     # A first import leaves garbage too, but only once. A cycle in each run would show in every round.
-    with app.worker(slots=100, lock_dir=str(tmp_path / "locks")) as worker:
+    # Free-threaded Python also counts a few objects for each slot, which the idle thread that made them has yet to free.
+    with app.worker(slots=8, lock_dir=str(tmp_path / "locks")) as worker:
         assert min(garbage_after(total) for total in (500, 1000, 1500, 2000)) < 100
 
 
