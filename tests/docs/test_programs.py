@@ -9,7 +9,7 @@ import pytest
 from tests.docs.pages import ROOT, Block, Program, blocks_of, pages, programs
 from tests.docs.programs import run
 
-LANGUAGES = {"python", "py", "console", "text", "toml", "sql", "go", "json", "js", "ts", "sh", "yaml", ""}
+LANGUAGES = {"python", "py", "console", "css", "text", "toml", "sql", "go", "json", "js", "ts", "sh", "yaml", ""}
 
 
 def _named(needs_postgres: bool) -> list[object]:

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from relet import App
+from relet import App, StreamEvent
 from tests.docs.pages import ROOT, blocks_of
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.web.browser.conftest import TIMEOUT_MS, browser_or_skip
@@ -151,3 +151,25 @@ def test_page_ends_with_the_answer_after_a_kill_a_reload_and_a_restart(start, pa
         page.wait_for_selector("[data-state=succeeded]")
         assert page.text_content("#out") == job.result(WAIT_SECONDS) == f"You asked: {QUESTION} "
         assert job.info().claims == 2
+
+
+@pytest.mark.system
+def test_style_hides_earlier_parts_and_nothing_else(page):
+    (script,) = (block.text for block in BLOCKS if block.language == "js")
+    (style,) = (block.text for block in BLOCKS if block.language == "css")
+    html = "<p><span>Your </span><span>order:</span></p><p id=answer></p>"
+    html += f"<script>{script}; follow('7', answer)</script>"
+    events = [
+        StreamEvent(kind="text", cursor="1", part="first", text="Let me look."),
+        StreamEvent(kind="text", cursor="2", part="second", text="It has shipped."),
+        StreamEvent(kind="end", cursor="3", part="", text="succeeded"),
+    ]
+    body = b"".join(event.sse for event in events)
+    page.route("http://127.0.0.1/", lambda route: route.fulfill(body=html, content_type="text/html"))
+    page.route("**/answers/7", lambda route: route.fulfill(body=body, content_type="text/event-stream"))
+    page.goto("http://127.0.0.1/")
+    page.wait_for_selector("[data-state=succeeded]")
+    assert page.inner_text("body") == "Your order:\n\nLet me look.It has shipped."
+
+    page.add_style_tag(content=style)
+    assert page.inner_text("body") == "Your order:\n\nIt has shipped."
