@@ -29,6 +29,7 @@ def main(options: list[str]) -> int:
         for path in ("src", ".git", ".venv"):
             (release / path).symlink_to(ROOT / path)
         (release / "last_release.py").symlink_to(HERE / "last_release.py")
+        shutil.copy(ROOT / "package.json", release)  # A test compares its version with that of the source.
         # The common fixtures use private names, and one rename would otherwise stop all tests.
         shutil.copy(ROOT / "tests/conftest.py", release / "tests")
         shutil.copytree(ROOT / "tests/support", release / "tests/support", dirs_exist_ok=True)
