@@ -304,9 +304,9 @@ class FaultInjector:
             self.display.report("lapse", message, worker=worker)
         self.supervisor.resume(pid)
         if self._wait_until(lambda: self.refused > before):
-            refused = self.refused - before
-            message = f"SIGCONT: worker {worker} resumes, and {refused} late writes are refused"
-            self.display.report("refused", message, worker=worker, refused=refused)
+            # A worker saves its counters once a second, so more refusals may follow. The summary has the total.
+            message = f"SIGCONT: worker {worker} resumes, and its late writes are refused"
+            self.display.report("refused", message, worker=worker, refused=self.refused - before)
             return True
         self.display.report("again", f"Worker {worker} has reported no refused write; trying again", worker=worker)
         return False
