@@ -20,6 +20,7 @@ RELEASES = {
     43: "9e93aaeb",
     47: "c275b2a6",
     49: "d0c54438",
+    53: "6df0c070",
 }
 """The released commits, by the version of their schema."""
 

@@ -22,7 +22,15 @@ def describe(self, text):
 
 @pytest.mark.parametrize(
     ("schema", "worker"),
-    [(38, "relet"), (43, "relet"), (43, "celery"), (47, "relet"), pytest.param(47, "celery", marks=pytest.mark.smoke)],
+    [
+        (38, "relet"),
+        (43, "relet"),
+        (43, "celery"),
+        (47, "relet"),
+        (47, "celery"),
+        (53, "relet"),
+        pytest.param(53, "celery", marks=pytest.mark.smoke),
+    ],
 )
 def test_earlier_worker_runs_the_jobs_of_this_version(tmp_path, schema, worker):
     before = sources_of(RELEASES[schema])
