@@ -181,6 +181,7 @@ def test_failed_task_is_reported_to_sentry_once(project: Project, store: App) ->
 
 SLOW_TASKS = """
 import time
+from relet import Cancel
 from relet.store.connections.current import RUNNING
 
 @task
@@ -189,6 +190,12 @@ def late():
     while RUNNING.get().stop is None:
         time.sleep(0.01)
     return "mailed"
+
+@task
+@policy(timeout="100ms")
+def cancels_late():
+    late.call()
+    raise Cancel
 
 @task
 @policy(at_most_once=True)
@@ -206,10 +213,12 @@ def test_projects_retry_policy_repeats_neither_a_late_return_nor_an_at_most_once
     project.add("mysite/settings.py", "TASKS['default']['OPTIONS'] = {'retry': 2}")
     project.add("shop/tasks.py", SLOW_TASKS)
     jobs = [store.enqueue_by_name(f"shop.tasks.{name}", {}) for name in ("late", "pay_out", "control")]
+    cancels_late = store.enqueue_by_name("shop.tasks.cancels_late", {})
     with project.running("manage.py", "relet", "worker"):
-        until(lambda: all(job.state.ended for job in jobs), TIMEOUT_S, 0.1)
+        until(lambda: all(job.state.ended for job in [*jobs, cancels_late]), TIMEOUT_S, 0.1)
 
     assert [(job.state, len(job.attempts)) for job in jobs] == [("succeeded", 1), ("dead", 1), ("dead", 2)]
+    assert cancels_late.state == "cancelled"
 
 
 MANUAL_TRANSACTIONS = """

@@ -118,7 +118,8 @@ class _SentryHooks:
                 raise
 
     def _report_run_error(self, ctx: Context, error: BaseException, step_errors: Mapping[str, BaseException]) -> None:
-        if ctx.cancelled or not _is_error(error) or _is_reported_by_celery(self._app, ctx.task):
+        # Read `ctx.cancelled` only for an error, because that would turn a late `Reject` or `Cancel` into a timeout.
+        if not _is_error(error) or ctx.cancelled or _is_reported_by_celery(self._app, ctx.task):
             return
         is_final = ctx.is_final(error)
         if not is_final and not self._report_retries:

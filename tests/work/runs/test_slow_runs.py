@@ -8,7 +8,7 @@ from threading import Event
 import pytest
 from msgspec.structs import replace
 
-from relet import App, Cancel, Context, Flow
+from relet import App, Cancel, Context, Flow, Reject, Snooze
 from relet.clock import SECOND, ManualClock
 from relet.job.outcome import Ended
 from relet.job.state import State
@@ -120,6 +120,45 @@ def test_late_return_counts_unless_the_function_may_have_stopped_early(rig, afte
     rig.after(19)
 
     assert rig.finish().ended is ended
+
+
+@pytest.mark.parametrize(
+    ("error", "has_looked", "late_s", "ended"),
+    [
+        (Reject("no"), False, 19, Ended.REJECT),
+        (Cancel("no"), False, 19, Ended.CANCEL),
+        (Cancel("no"), True, 19, Ended.TIMEOUT),
+        (Reject("no"), False, 20, Ended.TIMEOUT),
+        (Snooze(1), False, 19, Ended.TIMEOUT),
+    ],
+)
+def test_late_reject_or_cancel_counts_like_a_late_return(rig, error, has_looked, late_s, ended):
+    def task(ctx: Context) -> None:
+        rig.ask_the_bank()
+        if has_looked:
+            ctx.raise_if_cancelled()
+        raise error
+
+    rig.start(task, timeout="1m")
+    rig.after(60)
+    rig.after(late_s)
+
+    assert rig.finish().ended is ended
+
+
+@pytest.mark.slow
+def test_sentrys_hook_does_not_forfeit_a_late_reject(rig):
+    from relet.contrib.sentry import instrument
+
+    def task() -> None:
+        rig.ask_the_bank()
+        raise Reject
+
+    instrument(rig.app)
+    rig.start(task, timeout="1m")
+    rig.after(60)
+
+    assert rig.finish().ended is Ended.REJECT
 
 
 def test_late_return_of_an_awaitable_that_has_swallowed_its_cancellation_does_not_count(rig):
