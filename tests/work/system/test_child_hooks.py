@@ -4,8 +4,12 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
+
+from relet import App
+from tests.docs.pages import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -165,3 +169,59 @@ def test_import_of_the_hooks_does_not_count_against_the_tasks_memory(project):
     project.write(tasks=limited, entry=ENTRY + "MODELS = bytes(300 << 20)" + hook("tenant"))
     assert project.work() == []
     assert project.seen() == (["tenant"], ["tenant"])
+
+
+@pytest.mark.parametrize("failure", ["{}['jobs']", "import os; os._exit(1)"])
+def test_traceback_of_a_failed_run_names_the_hook_that_its_child_has_skipped(project, failure):
+    serve_metrics = "@app.around_worker\ndef serve_metrics():\n    with open('port', 'x'):\n        yield\n"
+    project.write(tasks=TASKS.replace('record("child")', failure), entry=ENTRY + serve_metrics)
+    project.work()
+
+    with closing(App(f"sqlite:///{project.folder}/jobs.db")) as app:
+        stacks = [app.dead.get(job.id).stack for job in app.jobs.list(state="dead")]
+    assert ["had to skip these hooks: serve_metrics" in stack for stack in stacks] == [True, True]
+
+
+BLOCKS_UNTIL_NAMED = """
+import logging, os, time
+from relet.work.runs import slow_hooks
+
+slow_hooks.SLOW_AFTER_US = 0
+pid = str(os.getpid())
+event = "worker.hook_slow" if os.environ.setdefault("WORKER", pid) == pid else "worker.child_hook_slow"
+
+def record(line):
+    with open(line.funcName, "a") as file:
+        print(line.getMessage(), file=file)
+    return True
+
+logging.getLogger("relet").addFilter(record)
+
+@app.around_worker
+def await_leader():
+    while not os.path.exists(event):
+        time.sleep(0.01)
+    yield
+"""
+
+
+@pytest.mark.parametrize("keyword", ["def", "async def"])
+def test_hook_that_blocks_is_named_once_for_the_worker_and_once_for_all_children(project, keyword):
+    project.write(entry=ENTRY + BLOCKS_UNTIL_NAMED.replace("def await_leader", f"{keyword} await_leader"))
+    project.work()
+
+    for event in ("worker.hook_slow", "worker.child_hook_slow"):
+        (line,) = (project.folder / event).read_text().splitlines()
+        assert "await_leader has not reached its yield" in line
+    assert not (project.folder / "log.skipped").exists()
+
+
+@pytest.mark.parametrize("fork_children", ["false", "true"])
+def test_guides_hook_takes_its_lock_only_in_the_worker(project, fork_children):
+    section = (ROOT / "docs/how-to/tasks.md").read_text().partition("### Run part of a hook only in the worker")[2]
+    project.env["RELET_FORK_CHILDREN"] = fork_children
+    project.write(entry=ENTRY + section.partition("```python")[2].partition("```")[0])
+
+    assert project.work() == []
+    assert project.seen() == ([], [])
+    assert (project.folder / "leader.lock").exists()

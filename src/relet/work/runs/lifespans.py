@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from threading import Event
 from typing import Any, Protocol
 
@@ -36,8 +36,12 @@ class HookLoop(Protocol):
 class Lifespans:
     """Starts and stops all `app.around_worker` hooks of one process."""
 
-    def __init__(self, hooks: Iterable[Hook], loop: HookLoop) -> None:
+    def __init__(
+        self, hooks: Iterable[Hook], loop: HookLoop, watch: Callable[[Hook], AbstractContextManager[None]]
+    ) -> None:
+        """`watch` surrounds the start of each hook, to notice one that blocks."""
         self._hooks = hooks
+        self._watch = watch
         self._loop = loop
         self._started: list[Lifespan] = []
         self.failed: dict[Hook, str] = {}
@@ -51,7 +55,8 @@ class Lifespans:
         for hook in tuple(self._hooks):
             lifespan = Lifespan(hook, self._loop)
             try:
-                lifespan.begin()
+                with self._watch(hook):
+                    lifespan.begin()
             except BaseException as error:
                 if hook in optional:
                     self.failed[hook] = describe(error)

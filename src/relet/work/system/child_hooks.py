@@ -28,6 +28,8 @@ class AppSource(msgspec.Struct, frozen=True):
     """The modules to import, in this order, until no hook is missing."""
     hooks: tuple[str, ...] = ()
     """The `key` of each hook, in the worker's order."""
+    wants_hook_starts: bool = False
+    """Whether to send `HookStarting`, which a worker of an earlier release could not decode."""
 
 
 class MissingHooks(msgspec.Struct, frozen=True):
@@ -35,6 +37,10 @@ class MissingHooks(msgspec.Struct, frozen=True):
 
     keys: tuple[str, ...]
     error: str
+
+    @property
+    def reason(self) -> str:
+        return self.error or "no import registers them, and a child does not run the worker's script"
 
 
 class WorkerHooks:
@@ -45,8 +51,11 @@ class WorkerHooks:
         hooks = [hook for hook in around.all() if hook.owner is not None]
         modules = dict.fromkeys([around.app_module, *(hook.registered_in for hook in hooks)])
         scripts = {"", *importing_modules()}  # A module whose import starts the worker must not run again.
-        self.source = AppSource(tuple(name for name in modules if name not in scripts), _keys(hooks))
-        self._unreported = {hook.key: hook for hook in hooks}
+        self.source = AppSource(
+            tuple(name for name in modules if name not in scripts), _keys(hooks), wants_hook_starts=True
+        )
+        self._by_key = {hook.key: hook for hook in hooks}
+        self._unreported = dict(self._by_key)
         self._emit = emit
 
     def report(self, missing: MissingHooks, task: str) -> None:
@@ -60,7 +69,14 @@ class WorkerHooks:
             "worker.hooks_missing",
             task=task,
             hooks=", ".join(hook.name for hook in hooks),
-            reason=missing.error or "no import registers them, and a child does not run the worker's script",
+            reason=missing.reason,
+        )
+
+    def failure_note(self, missing: MissingHooks, task: str) -> str:
+        """Return a note for the traceback of a run that lacks these hooks, or "" if none applies to its task."""
+        names = ", ".join(hook.name for key, hook in self._by_key.items() if key in missing.keys and hook.is_for(task))
+        return (
+            names and f"The job's child process had to skip these hooks: {names}. The reason is that {missing.reason}"
         )
 
 
