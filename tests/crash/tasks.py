@@ -284,6 +284,23 @@ def lock_in_child(path: str, file: str, seconds: float) -> None:
     _lock_the_file(path, file, seconds)
 
 
+def _hang_with_lock(path: str) -> None:
+    with current().transaction():
+        mark(path, "locked")
+    while not Path(path).with_suffix(".go").exists():
+        time.sleep(0.02)
+
+
+@app.task
+def hang_with_lock_in_thread(path: str) -> None:
+    _hang_with_lock(path)
+
+
+@app.task(executor="process")
+def hang_with_lock_in_child(path: str) -> None:
+    _hang_with_lock(path)
+
+
 @app.task
 def lock_with_gil(path: str, seconds: int) -> None:
     with current().transaction():

@@ -7,11 +7,13 @@ import pytest
 
 from relet.app.tasks.task import AnyTask
 from relet.job.state import State
+from relet.operations.problems.find import find_problems
+from relet.operations.problems.snapshot import read_snapshot
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.freezing import stop
 from tests.support.waiting import until
-from tests.work.timing import SHORT_LEASE, SHORT_LEASE_S
+from tests.work.timing import SHORT_LEASE, SHORT_LEASE_S, expire_timeouts
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +31,11 @@ def test_job_that_locks_the_file_and_its_neighbour_run_once(sqlite_harness: Harn
     job = task.enqueue(harness.marks_path, file_of(harness), SHORT_LEASE_S + 1)
     until(lambda: harness.marks("locked"))
     harness.process(**SHORT_LEASE, lock_dir=str(harness.folder / "other"))
-    until(lambda: not any(session.live for session in harness.store.insights.sessions()) or harness.marks("locked")[1:])
+    until(
+        lambda: (
+            all(session.waits_for_lock for session in harness.store.insights.sessions()) or harness.marks("locked")[1:]
+        )
+    )
     harness.path.with_suffix(".go").touch()
 
     assert [(row.state, row.epoch) for row in map(harness.ended, (job, neighbour))] == [(State.SUCCEEDED, 1)] * 2
@@ -58,3 +64,41 @@ def test_helper_process_keeps_the_lease_of_a_job_that_holds_the_lock_and_the_gil
 
     assert (row.state, row.epoch) == (State.SUCCEEDED, 1)
     assert not sqlite_harness.processes[0].events_named("session.lost")
+
+
+HANGING = pytest.mark.parametrize(
+    "task", [tasks.hang_with_lock_in_thread, tasks.hang_with_lock_in_child], ids=["thread", "process"]
+)
+
+
+@HANGING
+def test_job_that_hangs_with_the_lock_is_named_and_a_kill_frees_the_file(
+    sqlite_harness: Harness, task: AnyTask
+) -> None:
+    harness = sqlite_harness
+    worker = harness.process(**SHORT_LEASE).ready()
+    job = task.enqueue(harness.marks_path)
+
+    (named,) = until(lambda: worker.events_named("job.runs_during_lock"))
+    assert named["job"] == str(job.id)
+    assert "in _hang_with_lock" in named["stack"]
+    assert [int(event["pid"]) for event in worker.events_named("store.locked")] == [worker.pid]
+    assert "It is running" in str(tasks.app.why(job.id))
+    problems = find_problems(read_snapshot(harness.store))
+    assert [problem.kind for problem in problems] == ["worker_hung"]
+
+    worker.kill()
+    harness.path.with_suffix(".go").touch()
+    harness.process()
+    assert harness.ended(job).state is State.SUCCEEDED
+
+
+@HANGING
+def test_timeout_frees_the_file(sqlite_harness: Harness, task: AnyTask) -> None:
+    worker = sqlite_harness.worker(cancel_grace=0)
+    job = task.options(timeout="1h", max_attempts=1).enqueue(sqlite_harness.marks_path)
+    until(lambda: sqlite_harness.marks("locked"))
+    expire_timeouts(worker)
+
+    assert sqlite_harness.ended(job).state is State.DEAD
+    sqlite_harness.path.with_suffix(".go").touch()

@@ -1,12 +1,16 @@
 """Test reporting of store connectivity: one event a second during an outage, and one event on recovery."""
 
+from contextvars import Context
 from typing import Any
 
 import pytest
 
 from relet.clock import MS, SECOND, ManualClock
 from relet.errors import Contended, OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
+from relet.runtime.events import silent
 from relet.store.connections.connectivity import Connectivity
+from relet.work.connection import WorkerConnection
+from tests.work.conftest import Sandbox
 
 
 class Monitor:
@@ -69,3 +73,13 @@ def test_successful_call_that_began_before_an_outage_does_not_count_as_recovery(
     monitor.connectivity.record_failure(StoreUnavailable("a"))
     monitor.connectivity.record_success(asked)
     assert monitor.events() == ["store.unavailable"]
+
+
+def test_only_a_write_shows_that_a_locked_file_is_back(monitor: Monitor, sandbox: Sandbox) -> None:
+    monitor.connectivity.record_failure(Contended("locked"))
+    connection = WorkerConnection(lambda: sandbox.store, monitor.connectivity, silent)
+    Context().run(lambda: connection.store)  # Opening it marks the context as a worker's.
+    connection.answered(has_written=False)
+    assert monitor.events() == ["store.unavailable"]
+    connection.answered(has_written=True)
+    assert monitor.events() == ["store.unavailable", "store.back"]

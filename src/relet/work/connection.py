@@ -81,10 +81,11 @@ class WorkerConnection:
             finally:
                 self._borrowed = None
 
-    def answered(self) -> None:
+    def answered(self, *, has_written: bool) -> None:
         """Record that a call to the store succeeded, and how long a locked file has held it up."""
         self._failures = 0
-        self._connectivity.record_success(self._losses)
+        may_be_locked = not has_written and self.opened is not None and self.opened.has_single_writer
+        self._connectivity.record_success(self._losses, may_be_locked=may_be_locked)
         for since, until in () if self.opened is None else self.opened.delays():
             self._connectivity.record_outage(since, until)
 

@@ -76,3 +76,11 @@ def test_file_that_cannot_be_written_extends_nothing(store: Store, tmp_path: Pat
     (tmp_path / f"jobs.db-lease-{SILENT.hex()}").mkdir()
     assert not store.extend_lease_in_file(SILENT, LEASE)
     assert reclaimed(store) == {SILENT}
+
+
+@pytest.mark.parametrize("end", [ManualClock.reboot, lambda clock: clock.advance(LEASE // 2)])
+def test_worker_is_listed_as_live_until_its_extension_ends(store: Store, clock: ManualClock, end) -> None:
+    listed = {row.id: (row.live, row.waits_for_lock) for row in store.insights.sessions()}
+    assert listed == {EXTENDED: (True, True), SILENT: (False, False)}
+    end(clock)
+    assert not any(row.live or row.waits_for_lock for row in store.insights.sessions())

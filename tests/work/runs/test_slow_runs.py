@@ -1,6 +1,7 @@
 """Test late returns and the stacks of slow runs, with real executors and a manual clock."""
 
 import asyncio
+import threading
 from contextlib import suppress
 from random import Random
 from threading import Event
@@ -16,6 +17,7 @@ from relet.store.port.values import LogLine
 from relet.testing import relet_test
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.thread_pool import ThreadPool
+from relet.work.lock_watch import LockWatch
 from relet.work.runs.pace import Pace
 from relet.work.runs.run import NullExecutor, RunStop
 from relet.work.runs.runner import Executors, Runner
@@ -249,6 +251,22 @@ def test_run_without_progress_logs_its_stack_once_after_ten_minutes(rig, kind):
     assert rig.log().count("no progress for 10m") == 1
     assert "hunter2" not in rig.log()
     assert rig.finish().ended is Ended.SUCCESS
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_lock_of_a_whole_lease_logs_the_stack_once(rig, kind):
+    events = []
+    watch = LockWatch(rig.runner, None, 90 * SECOND, rig.clock, lambda _, **fields: events.append(fields))
+    rig.start(waiting_function(rig, kind))
+    for seconds in (89, 89, 300, 90):
+        for _ in range(seconds + 1):
+            watch.record_wait()
+            rig.clock.advance(SECOND)
+        watch.record_write()
+    until(lambda: all(thread.name != "relet-lock-report" for thread in threading.enumerate()))
+
+    assert ["in ask_the_bank" in event["stack"] for event in events if "job" in event] == [True, True]
+    assert "hunter2" not in str(events)
 
 
 def test_progress_postpones_the_stack(rig):

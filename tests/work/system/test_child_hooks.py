@@ -63,16 +63,16 @@ class Project:
         for name, text in modules.items():
             (self.folder / f"{name}.py").write_text(text)
 
-    def python(self, *words):
+    def python(self, *words, status=0):
         """Run Python, and return the warnings about hooks."""
         command = [sys.executable, *words]
         done = subprocess.run(command, cwd=self.folder, env=self.env, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == status, done.stderr
         return [line for line in (done.stdout + done.stderr).splitlines() if "without these hooks" in line]
 
-    def work(self):
+    def work(self, status=0):
         self.python("-c", ENQUEUE)
-        return self.python("-m", "relet", "worker", "-A", "entry", "--burst")
+        return self.python("-m", "relet", "worker", "-A", "entry", "--burst", status=status)
 
     def seen(self):
         """Return the hooks that the job in a thread has entered, and those of the jobs in children."""
@@ -175,7 +175,7 @@ def test_import_of_the_hooks_does_not_count_against_the_tasks_memory(project):
 def test_traceback_of_a_failed_run_names_the_hook_that_its_child_has_skipped(project, failure):
     serve_metrics = "@app.around_worker\ndef serve_metrics():\n    with open('port', 'x'):\n        yield\n"
     project.write(tasks=TASKS.replace('record("child")', failure), entry=ENTRY + serve_metrics)
-    project.work()
+    project.work(status=1)
 
     with closing(App(f"sqlite:///{project.folder}/jobs.db")) as app:
         stacks = [app.dead.get(job.id).stack for job in app.jobs.list(state="dead")]

@@ -26,6 +26,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.no_worker,
     workers.lost_workers,
     workers.hung_workers,
+    workers.locked_out_workers,
     workers.refused_results,
     workers.failing_workers,
     workers.seats_at_risk,

@@ -72,6 +72,8 @@ class Snapshot(msgspec.Struct, dict=True):
 
     Some users may read the system's status, but may not see its customers.
     """
+    locked_out: Sequence[WorkerInfo] = ()
+    """The live workers that have not been able to write for a whole lease, because the SQLite file is locked."""
     project: Path | None = None
     """The project's folder, which is searched for old SQLite databases that still contain jobs.
 
@@ -237,6 +239,7 @@ def read_snapshot(
             for row, worker in sessions
             if worker.ended_at and not row.sends_only
         ],
+        locked_out=[worker for row, worker in sessions if row.waits_for_lock and not row.sends_only],
         open_breakers=[row for row in insights.breakers() if row.status.opened_at is not None],
         facts=insights.problem_facts(cap, schedules),
         advice=WorkerAdvice(insights, declared),

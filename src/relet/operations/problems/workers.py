@@ -137,7 +137,8 @@ def hung_workers(snapshot: Snapshot) -> Problems:
         polled_at = to_epoch_us(worker.turned_at) if worker.turned_at else snapshot.now
         # A worker reports its last poll with each heartbeat, so polls after the last heartbeat are unknown.
         silent_us = to_epoch_us(worker.renewed_at) - polled_at
-        if worker.state == "live" and silent_us > STALE_TURNS * worker.lease_seconds * SECOND:
+        is_silent = silent_us > STALE_TURNS * worker.lease_seconds * SECOND
+        if worker.state == "live" and is_silent and worker not in snapshot.locked_out:
             name = worker.name
             what = (
                 f"worker {name} is alive but has not polled for jobs for {format_us(silent_us)}: "
@@ -152,6 +153,19 @@ def hung_workers(snapshot: Snapshot) -> Problems:
             quiet = snapshot.is_recent(polled_at)
             causes = (Kind.RESULTS_REFUSED.key(name),)
             yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page, causes, quiet=quiet)
+
+
+def locked_out_workers(snapshot: Snapshot) -> Problems:
+    """Report workers that are alive, but have not got SQLite's write lock for a whole lease."""
+    for worker in snapshot.locked_out:
+        name = worker.name
+        since_at = to_epoch_us(worker.renewed_at)
+        what = f"worker {name} is alive but cannot write, because a transaction keeps the SQLite file locked"
+        advice = "look in the workers' logs for a job that hangs in a transaction, and kill that worker's process"
+        is_overdue = snapshot.now - _lapses_at(worker) > RECOVERY_LEASES * worker.lease_seconds * SECOND
+        severity = "critical" if is_overdue else "warning"
+        quiet = snapshot.is_recent(since_at)
+        yield Problem(Kind.WORKER_HUNG, name, severity, what, advice, since_at, page_of("workers", name), quiet=quiet)
 
 
 def refused_results(snapshot: Snapshot) -> Problems:

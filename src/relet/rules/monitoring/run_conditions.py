@@ -37,6 +37,8 @@ class ClaimLease(msgspec.Struct, frozen=True):
     lease_us: int
     live: bool
     """Whether the job's worker is still registered and its lease has not expired, according to the store's clock."""
+    waits_for_lock: bool = False
+    """True if the worker is live only by its lease file, because it cannot get SQLite's write lock."""
 
 
 def serves(queues: Collection[str], queue: str) -> bool:

@@ -97,6 +97,8 @@ class Connectivity:
         """
         self._unreachable_since: int | None = None
         """The time at which the current outage was first reported, or None if no outage has been reported."""
+        self._was_contended = False
+        """Whether the latest failure was a wait for a lock."""
         self._outage_periods: list[tuple[int, int]] = []
         """The periods of database downtime that have begun or grown since `take_outages` was last called."""
         self._latest_period: tuple[int, int] | None = None
@@ -121,6 +123,7 @@ class Connectivity:
         event = "store.unknown" if isinstance(error, OutcomeUnknown) else "store.unavailable"
         with self._lock:
             self.failure_count += 1
+            self._was_contended = isinstance(error, Contended)
             now = self._clock.steady()
             emitted_at, suppressed = self._last_emitted.get(event, (now - SECOND, 0))
             if now - emitted_at < SECOND:
@@ -150,12 +153,16 @@ class Connectivity:
             periods, self._outage_periods = self._outage_periods, []
         return periods
 
-    def record_success(self, failures_before: int) -> None:
+    def record_success(self, failures_before: int, *, may_be_locked: bool = False) -> None:
         """Record a successful store call. If the store was unreachable, report that it has recovered.
 
         `failures_before` is the value of `failure_count` when the call began. If the count has grown since, the store
         may be down again, so no recovery is reported. This method is cheap while the store is reachable.
+
+        `may_be_locked` says that the call would also have succeeded on a locked SQLite file, as a read does.
         """
+        if may_be_locked and self._was_contended:
+            return
         if self._unreachable_since is not None and failures_before == self.failure_count:
             self._report_recovery()
 

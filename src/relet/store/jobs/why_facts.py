@@ -142,8 +142,8 @@ def _order_key_position(tx: Tx, job_id: bytes) -> OrderPosition | None:
 
 
 def _lease(tx: Tx, job_id: bytes) -> ClaimLease:
-    worker, claimed_at, renewed_at, lease_us, live = tx.all("why_session", job_id=job_id)[0]
-    return ClaimLease(worker, claimed_at, renewed_at, lease_us or 0, bool(live))
+    worker, claimed_at, renewed_at, lease_us, live, waits_for_lock = tx.all("why_session", job_id=job_id)[0]
+    return ClaimLease(worker, claimed_at, renewed_at, lease_us or 0, bool(live), bool(waits_for_lock))
 
 
 def pause_of(queue: QueueRow) -> Pause | None:

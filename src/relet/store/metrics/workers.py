@@ -25,7 +25,13 @@ def session_row(tx: Tx, session_id: bytes) -> SessionRow | None:
 
 
 def _session(row: SessionRow) -> SessionRow:
-    return row._replace(live=bool(row.live), held=int(row.held), standby=bool(row.standby), holder=row.holder or "")
+    return row._replace(
+        live=bool(row.live),
+        held=int(row.held),
+        standby=bool(row.standby),
+        holder=row.holder or "",
+        waits_for_lock=bool(row.waits_for_lock),
+    )
 
 
 def live_workers(tx: Tx, queue: QueueRow) -> tuple[LiveWorker, ...]:

@@ -57,6 +57,8 @@ class SessionRow(NamedTuple):
     """The CPU time that the worker's process has used."""
     dead: int = 0
     """The number of jobs that this worker has moved to the dead letters. In contrast, `failed` counts failed runs."""
+    waits_for_lock: bool = False
+    """True if the worker is live only by its lease file, because it cannot get SQLite's write lock."""
 
     @property
     def sends_only(self) -> bool:

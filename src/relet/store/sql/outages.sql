@@ -101,7 +101,7 @@ group by d.queue;
 -- attended to its jobs, whether its lease is valid, and how far the wall clock was moved since its last renewal.
 select s.worker, s.queues, s.tasks, s.started_at, s.renewed_at, case when s.turned_at = 0 then s.renewed_at else s.turned_at end,
        s.lease_us, s.verb, s.ended_at, s.end_cause,
-       case when s.boot = relet.boot() and s.lease_until > relet.lease_clock() then 1 else 0 end,
+       case when relet.has_lease(s) then 1 else 0 end,
        case when s.boot = relet.boot() and relet.lease_clock() <> -1
             then relet.now_us() - s.renewed_at - (relet.lease_clock() - s.lease_until + s.lease_us) else 0 end
 from relet.session s where s.standby = 0 and s.ended_at is null;

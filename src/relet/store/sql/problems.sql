@@ -232,7 +232,7 @@ select u.job_id, j.task, u.queue, s.worker, u.claimed_at,
 from (select * from (select * from relet.running order by job_id) r order by r.claimed_at limit :limit) u
 lookup join relet.job j on j.id = u.job_id
 lookup join relet.session s on s.id = u.session_id
-where s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock()
+where relet.has_lease(s)
 order by u.claimed_at, u.job_id;
 
 -- name: problem_timeouts

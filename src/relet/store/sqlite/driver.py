@@ -209,6 +209,13 @@ class Driver(ABC):
         """Poll `should_interrupt` during statements, and interrupt one when it returns True. None turns this off."""
         self.raw.set_progress_handler(should_interrupt, PROGRESS_STEPS)
 
+    def define_function(self, name: str, function: Callable[[Any], int]) -> None:
+        """Make a function with one argument available to this connection's statements."""
+        if isinstance(self.raw, sqlite3.Connection):
+            self.raw.create_function(name, 1, function)
+        else:
+            self.raw.create_scalar_function(name, function, 1)
+
     def in_transaction(self) -> bool:
         """Return whether a transaction is open."""
         return self.raw.in_transaction

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from traceback import FrameSummary, format_list
+
 from relet.formats.duration import format_us
-from relet.formats.textsafe import from_user_code
+from relet.formats.textsafe import STACK_CHARS, from_user_code, storable_text
 from relet.job.job import ClaimKey
 from relet.runtime.clock import FAR_FUTURE, FAR_PAST, MINUTE, SECOND
 from relet.work.runs.run import Run
@@ -39,6 +41,12 @@ class SlowRuns:
             return report_at
         _log_stack(run)
         return FAR_FUTURE
+
+
+def stack_text(frames: list[FrameSummary]) -> str:
+    """Format where a run is now, for the worker's log. Return "" if none of the frames is the application's."""
+    lines = "".join(format_list(from_user_code(frames)))
+    return lines and storable_text(f"Stack (most recent call last):\n{lines}", STACK_CHARS)
 
 
 def _is_watched(run: Run) -> bool:
