@@ -2,11 +2,12 @@
 
 import signal
 
+import psycopg
 import pytest
 from celery.exceptions import WorkerLostError
 
 from relet.contrib.celery.history import read_last_run
-from tests.contrib.celery_adapter.deployment import value
+from tests.contrib.celery_adapter.deployment import deployed, value
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
@@ -66,6 +67,45 @@ def test_task_runs_if_its_worker_ends_while_the_child_starts(shop, last_signal):
 
     with shop.worker():
         assert value(result) == 3
+
+
+KILLS_ITS_WORKER = """
+os.environ.setdefault("WORKER", str(os.getpid()))
+
+@signals.worker_process_init.connect(weak=False)
+def load_model(**_):
+    if not Path("killed").exists():
+        Path("killed").touch()
+        os.kill(int(os.environ["WORKER"]), signal.SIGKILL)
+"""
+
+
+def test_task_runs_if_its_worker_is_killed_at_the_first_moment_of_the_childs_setup(shop):
+    shop.extend(KILLS_ITS_WORKER)
+    result = shop.tasks.add.delay(1, 2)
+    with shop.worker() as worker:
+        worker.wait(WAIT_SECONDS)
+
+    with shop.worker():
+        assert value(result) == 3
+
+
+def test_task_is_not_repeated_if_an_outage_delays_the_end_of_its_mark(tmp_path, new_migrated_pg_url):
+    with deployed(tmp_path, new_migrated_pg_url) as shop, psycopg.connect(new_migrated_pg_url) as other:
+        shop.extend(BAD_START)
+        (shop.path / "hangs").touch()
+        result = shop.tasks.die.delay("died")
+        with shop.worker():
+            until(lambda: marked_starts(shop, result))
+            # A sequence is not rolled back, so this refuses exactly one write.
+            other.execute("create sequence writes")
+            refusal = "case when key like 'celery-run-%' then nextval('public.writes') > 1 end"
+            other.execute(f"alter table relet.adapter_value add check ({refusal}) not valid")
+            other.commit()
+            (shop.path / "hangs").unlink()
+            with pytest.raises(WorkerLostError):
+                value(result)
+        assert len(shop.job(result, "dead").attempts) == 2  # The second run has only reported the loss.
 
 
 def test_task_that_began_in_a_slow_child_is_not_repeated_and_names_its_signal(shop):

@@ -6,11 +6,10 @@ import atexit
 import logging
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
-from threading import Event
 from typing import Any
 
 from msgspec.structs import replace
@@ -20,7 +19,7 @@ from relet.app.adapter import Adapter
 from relet.app.tasks.hooks import Hook
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.broker_features import find_broker_features
-from relet.contrib.celery.history import BEGINS_WITHIN_SECONDS, marked_not_begun
+from relet.contrib.celery.history import marked_not_begun
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.reporting import avoid_duplicates_in_sentry, flush_reports, set_up_logging
 from relet.contrib.celery.run import ResultWatcher, send_requested_signal
@@ -35,7 +34,6 @@ from relet.contrib.celery.unsupported import (
     find_pitfalls,
     find_unsupported,
 )
-from relet.errors import StoreError
 from relet.formats.ids import id_text
 from relet.introspection.celery import new_request, select_queues, set_up_child, set_up_tracing, signals
 from relet.job.job import Claim
@@ -193,11 +191,9 @@ class CeleryAdapter(Adapter):
             request = new_request(self._celery.tasks[claim.task], message.delivered(self._celery), self._hostname)
             signals.task_received.send(sender=self._worker, request=request)
 
-    def await_child(self, claim: Claim, is_set_up: Event) -> None:
-        if not is_set_up.wait(BEGINS_WITHIN_SECONDS):
-            with suppress(StoreError), marked_not_begun(self.bridge, claim):
-                is_set_up.wait()
-            is_set_up.wait()
+    def await_child(self, claim: Claim, set_up: Callable[[], None], is_stopped: Callable[[], bool]) -> None:
+        with marked_not_begun(self.bridge, claim, is_stopped):
+            set_up()
 
     def survives_shutdown(self, claim: Claim) -> bool:
         return bool(self._celery.tasks[claim.task].acks_late)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC
 from typing import Any
 
@@ -11,17 +11,19 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import KEEP_US, Bridge
+from relet.errors import OutcomeUnknown, StoreError
 from relet.formats.moment import from_at
 from relet.introspection.celery import backends, states
 from relet.job.job import Claim, ClaimKey, options_of
 from relet.job.outcome import Ended
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, SECOND, pause
 from relet.store.port.adapters import celery_run_key, claims_ahead_key
 from relet.store.port.rows import AttemptRow
 
 BEGINS_WITHIN_SECONDS = 0.1
-"""A task that takes longer to begin is marked as not begun. To mark every task would cost two more writes."""
+"""Celery's own worker marks a task as not begun after this time. To mark every task would cost two more writes."""
 KEEP_STARTS_US = DAY
+UNDO_RETRY_US = SECOND
 
 
 class LastRun(msgspec.Struct, frozen=True):
@@ -67,18 +69,34 @@ def mark_not_begun(bridge: Bridge, job_id: bytes, last: LastRun, starts: int) ->
 
 
 @contextmanager
-def marked_not_begun(bridge: Bridge, claim: Claim) -> Generator[None]:
-    """Mark a claim as not begun during the block, unless that would hide the interruption of an earlier run."""
-    earlier_starts = options_of(claim.options).starts(claim.epoch - 1)
-    last = read_last_run(bridge, claim.job_id) if earlier_starts else LastRun()
-    if earlier_starts and not any(claim.counters):  # An operator has retried the dead letter.
-        last = LastRun(earlier_starts, may_have_sent=True)
-    if last.starts < earlier_starts or last.is_final:
-        yield
-        return
-    mark_not_begun(bridge, claim.job_id, last, earlier_starts + 1)
+def marked_not_begun(bridge: Bridge, claim: Claim, is_stopped: Callable[[], bool]) -> Generator[None]:
+    """Mark a claim as not begun during the block, if that is possible.
+
+    A task that began under the mark could run twice. So this waits until the mark is undone, or the run is stopped.
+    """
+    last = _try_to_mark(bridge, claim)
     yield
-    save_last_run(bridge, claim.job_id, last)
+    while last is not None:
+        with suppress(StoreError):
+            save_last_run(bridge, claim.job_id, last)
+            return
+        pause(UNDO_RETRY_US)
+        if is_stopped():
+            return
+
+
+def _try_to_mark(bridge: Bridge, claim: Claim) -> LastRun | None:
+    """Mark a claim unless that would hide an earlier interruption. Return what undoes the mark, if it may be stored."""
+    earlier_starts = options_of(claim.options).starts(claim.epoch - 1)
+    with suppress(StoreError):
+        last = read_last_run(bridge, claim.job_id) if earlier_starts else LastRun()
+        if earlier_starts and not any(claim.counters):  # An operator has retried the dead letter.
+            last = LastRun(earlier_starts, may_have_sent=True)
+        if last.starts >= earlier_starts and not last.is_final:
+            with suppress(OutcomeUnknown):
+                mark_not_begun(bridge, claim.job_id, last, earlier_starts + 1)
+            return last
+    return None
 
 
 def announce_records(bridge: Bridge, session_id: bytes) -> None:
