@@ -34,18 +34,23 @@ INTERNAL = {
     "_encode_args",
     "_folder",
     "_holding_inline_run",
+    "_ignored",
     "_implicit_transaction",
+    "_is_capped_at_first",
     "_methods",
+    "_now",
     "_operator_limits",
+    "_option_warnings",
     "_pin_store",
     "_resolve_transaction",
     "_run_inline",
     "_switch_if_called_by_test",
     "_uses_override_store",
+    "_waits",
     "_write_event",
     "_write_jobs",
 }
-"""Members of `App`, `Task` and `Flow` that are hidden from users, but shared by Relet's modules."""
+"""Members of `App`, `Task`, `Flow` and `Retry` that are hidden from users, but shared by Relet's modules."""
 
 
 def names_used_by(node):

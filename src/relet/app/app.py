@@ -27,6 +27,7 @@ from relet.app.tasks.routine import (
     RoutineDecorator,
     RoutineOptions,
     build_routine_definition,
+    convert_routine_options,
     is_routine_class,
     routine_function_of,
     routine_name_of,
@@ -39,6 +40,7 @@ from relet.app.wasm.declare import WasmMixin
 from relet.errors import DefinitionError, UsageError
 from relet.formats.duration import Duration
 from relet.formats.ids import as_uuid
+from relet.formats.option_values import as_count, as_flag
 from relet.operations.python import run_operation
 from relet.rules.costs.budget import BudgetOptions, budget_name
 from relet.rules.costs.budget import rule_of as rule_of_budget
@@ -204,7 +206,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         queue = self.queues[name]
         if counts not in (None, "jobs", "calls"):
             raise UsageError(f'queue {name!r}: counts={counts!r} is not valid. Give "jobs" or "calls".')
-        rule = rule_of(concurrency, rate, per_worker)
+        rule = rule_of(as_count(concurrency), rate, as_count(per_worker))
         weights = None if shares is None else {tenant_of(key): weight_of(weight) for key, weight in shares.items()}
         before = self._declared_queues.get(queue.name, QueueDeclaration())
         self._declared_queues[queue.name] = QueueDeclaration(
@@ -212,10 +214,12 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             counts_calls=before.counts_calls if counts is None else counts == "calls",
             max_wait_us=before.max_wait_us if max_wait is None else max_wait_of(max_wait),
             shares=before.shares if weights is None else weights,
-            breaker=before.breaker if breaker is None else breaker,
+            breaker=breaker if isinstance(breaker, Breaker) else before.breaker,
         )
-        if breaker is not None:
+        if isinstance(breaker, Breaker):
             self._declared_breakers[queue_breaker(queue.name)] = breaker
+        self._option_warnings.check_queue(f"queue {queue.name}", queue.name)
+        self._option_warnings.check_breaker(f"queue {queue.name}", breaker)
         return queue
 
     def breaker(self, name: str, rule: Breaker | None = None) -> Circuit:
@@ -236,7 +240,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         """
         checked_name = call_breaker(name)
         if rule is not None or checked_name not in self._declared_breakers:
-            self._declared_breakers[checked_name] = rule or Breaker()
+            self._declared_breakers[checked_name] = rule if isinstance(rule, Breaker) else Breaker()
+            self._option_warnings.check_breaker(f"breaker {checked_name}", rule)
         return self.breakers[checked_name]
 
     def budget(self, name: str, amount: str, **given: Unpack[BudgetOptions]) -> Budget:
@@ -319,6 +324,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             options = routine_options_of(fn, self._databases)
             options.update(given)
             return self._declare_routine(routine_function_of(fn), name or routine_name_of(fn), options)
+        given = convert_routine_options(given, self._now)
         task = self._declare(fn, name if self._needs_own_task_name(fn, name) else None, task_options(given))
         definition = with_default_zone(build_routine_definition(task, name, given), given, self._default_cron_zone)
         existing = self._declared_schedules.get(definition.name)
@@ -328,6 +334,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
                 f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
         self._declared_schedules[definition.name] = definition
+        self._option_warnings.check_types(task.name, RoutineOptions, given)
         if definition.overlap != "allow" and definition.mode is not Mode.CONTINUOUS:
             self._routines_to_warn_of[task.name] = definition.name
         return task
@@ -477,6 +484,9 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         the worker is killed just after the job has failed, or if the job failed because its worker died. It is also lost
         if the dead letter is deleted or retried first. If you must see every failed job, poll `app.dead.list()`.
         """
+        if type(task) in (list, tuple, set):
+            message = "a hook for a list of tasks is never called. Write @app.on_dead(task) once for each task."
+            self._option_warnings.log("app.on_dead", "task", message)
         is_hook = callable(task) and not isinstance(task, Task)
         return (
             self._dead_hooks.add(None, cast("Any", task))
@@ -510,8 +520,12 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         enable_own_loggers()
         emit = tee(given.pop("emit", None) or EventLogger(self._real_clock), self._dead_hooks)
         if (adapter := load_adapter(self)) is not None:
-            return Worker(self, adapter.prepare_worker(self.settings), emit=tee(emit, adapter.on_event), **given)
-        return Worker(self, self.settings, emit=emit, **given)
+            worker = Worker(self, adapter.prepare_worker(self.settings), emit=tee(emit, adapter.on_event), **given)
+        else:
+            worker = Worker(self, self.settings, emit=emit, **given)
+        declared = {"default", *self._declared_queues, *(task._spec.queue for task in self.tasks.copy().values())}
+        self._option_warnings.check_served_queues(worker.settings.queues, declared)
+        return worker
 
     def run(self, **given: Any) -> None:
         """Run a worker in this process, and block until SIGTERM or SIGINT stops it: `app.run(slots=20)`."""
@@ -544,7 +558,12 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
         emit = EventLogger(self._real_clock)
         return make_site(
-            self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts, emit=emit
+            self,
+            open_to_all=as_flag(open_to_all),
+            open_to_local=as_flag(open_to_local),
+            identify=identify,
+            hosts=hosts,
+            emit=emit,
         ).asgi
 
     def inline(self, *, errors: Literal["report", "raise", "ignore"] | None = None) -> AbstractContextManager[Harness]:

@@ -32,6 +32,7 @@ from relet.codec import stored_arguments
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
 from relet.formats.envelope import require_decrypted
+from relet.formats.option_values import convert_options
 from relet.introspection.frames import caller_stacklevel
 from relet.job.dependencies import parents_of
 from relet.job.job import After, NewBatch, NewJob, options_of
@@ -137,12 +138,16 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         not know the task's queue and priority either, so pass those as options.
         """
         check_option_names("app.enqueue_by_name()", CallOptions, given)
+        given = convert_options(CallOptions, given, self._now)
         _ = self.settings
         task = self.tasks.get(name)
         make_id = self.ids.job if job_id is None else lambda: job_id.bytes
         jobs = [
             build_job_by_name(task, name, arguments, given, make_id, self._hash_key, self.settings.max_payload_bytes)
         ]
+        if task is None:
+            self._option_warnings.check_call(name, arguments, CallOptions, given)
+            self._option_warnings.check_start(jobs[0])
         tx = self._resolve_transaction(given.get("tx"))
         ((stored_id, created),) = self._follow_rollback(given.get("tx"), jobs, self._write_jobs(jobs, tx))
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
@@ -272,6 +277,9 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         with suppress(SettingsError):
             if self.settings.url != url:
                 self.settings = self.settings.override({"url": url})
+
+    def _now(self) -> int:
+        return self.clock.now()
 
     def _hash_key(self) -> str:
         """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).

@@ -43,9 +43,10 @@ from relet.contrib.pydantic_ai_keys import (
     without_round,
 )
 from relet.errors import StepFailed, UsageError
+from relet.formats.option_values import as_count
 from relet.formats.textsafe import clip
 from relet.job.error_matching import OUTAGE_ATTEMPTS
-from relet.job.settlement import Retry
+from relet.job.settlement import Retry, retry_policy
 from relet.job.stored_texts import PROVIDER_ERROR_NOTE
 from relet.runtime.clock import DAY, SECOND, Rng
 from relet.store.connections.current import RUNNING
@@ -258,7 +259,7 @@ def _report_usage(response: ModelResponse) -> None:
 
 
 def _retry_policy(policy: Retry | int) -> Retry:
-    retry = Retry(policy) if isinstance(policy, int) else policy
+    retry = _DEFAULT_RETRY if policy is True else retry_policy(as_count(policy))
     return replace(retry, give_up_on=(*retry.give_up_on, *_PERMANENT_ERRORS))
 
 

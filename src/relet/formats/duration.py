@@ -65,6 +65,13 @@ def to_us(d: Duration, *, name: str) -> int:
     return us
 
 
+def is_duration_text(value: object) -> bool:
+    """Return whether the value is text with a number and a unit, such as "10m"."""
+    return (
+        isinstance(value, str) and value[:1].isdigit() and value[-1].isalpha() and 0 < (_parse_us(value) or 0) <= MAX_US
+    )
+
+
 def format_us(us: int) -> str:
     """Format microseconds for display, rounded to two or three digits: "17ms", "8.2s", "6m", "1h30m", "2d4h"."""
     if us < 0:
@@ -136,7 +143,7 @@ def _us_of_parts(text: str) -> int | None:
 
     Units must descend, so a typo such as "5m5m" or "30s1h" returns None.
     """
-    total = Fraction(0)
+    total: Fraction | int = 0
     position = 0
     smallest = math.inf
     while position < len(text):
@@ -144,7 +151,8 @@ def _us_of_parts(text: str) -> int | None:
         if part is None or (unit := _UNIT_BY_NAME.get(part[2])) is None or _UNITS[unit] >= smallest:
             return None
         smallest = _UNITS[unit]
-        total += Fraction(part[1] or 1) * smallest
+        number = part[1] or "1"
+        total += (Fraction(number) if "." in number else int(number)) * smallest
         position = part.end()
     return round(total) if text else None
 

@@ -28,6 +28,27 @@ The HTTP standard still requires recipients to accept this form.
 LAST_AT = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 """The last microsecond of the year 9999, which is the latest time that a datetime can represent."""
 
+MAX_PLAIN_SECONDS = 10**9
+"""A number of seconds up to this one, about 32 years, is never taken for a Unix time."""
+_FOREVER_SECONDS = (2 * 10**9, 2**31 - 1, 2**31)
+"""Larger numbers that programs use for "forever". They stay durations when the clock comes near them."""
+_UNIX_TIME_WINDOW_US = 5 * 365 * 86_400 * 1_000_000
+
+
+def unix_time(value: object, now: int) -> int | None:
+    """Return the timestamp for a number, or its text, that is a Unix time within five years of `now`. Otherwise None.
+
+    As a duration, such a number would be more than fifty years.
+    """
+    if isinstance(value, str):
+        if len(value) < 10 or not re.fullmatch(r"[0-9]{10}(\.[0-9]+)?", value.strip()):
+            return None
+        value = float(value)
+    if not isinstance(value, (int, float)) or value <= MAX_PLAIN_SECONDS or value in _FOREVER_SECONDS:
+        return None
+    at = value * 1_000_000
+    return round(at) if abs(at - now) <= _UNIX_TIME_WINDOW_US else None
+
 
 def to_at(when: datetime, *, name: str) -> int:
     """Convert `when` to microseconds since the Unix epoch (UTC), exactly.
@@ -65,29 +86,32 @@ def time_text(at: int) -> str:
     return from_at(at).isoformat().replace("+00:00", "Z")
 
 
-def span_or_at(when: datetime | Duration, *, name: str) -> tuple[int, int | None]:
+def span_or_at(when: datetime | Duration, now: int | None = None, *, name: str) -> tuple[int, int | None]:
     """Parse a relative or absolute time. Return `(microseconds, None)` for a duration, or `(0, timestamp)` for a date.
 
-    `when` is a duration, a datetime, ISO 8601 text, or an HTTP date as in a Retry-After header. Raises `UsageError`.
+    `when` is a duration, a datetime, ISO 8601 text, or an HTTP date as in a Retry-After header. If `now` is given, it
+    can also be a Unix time. Raises `UsageError`.
     """
+    if now is not None and (at := unix_time(when, now)) is not None:
+        return 0, at
     moment = iso_date(http_date(when)) if isinstance(when, str) else when
     if isinstance(moment, datetime):
         return 0, to_at(moment, name=name)
     return to_us(moment, name=name), None
 
 
-def end_of_wait(when: datetime | Duration, *, name: str) -> tuple[int, int | None]:
+def end_of_wait(when: datetime | Duration, now: int, *, name: str) -> tuple[int, int | None]:
     """Parse the end of a wait. Return `(microseconds, None)` for a duration, or `(0, timestamp)` for a date.
 
     Unlike `span_or_at`, this treats a negative duration as zero.
     """
     seconds = when.total_seconds() if isinstance(when, timedelta) else when
-    return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, name=name)
+    return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, now, name=name)
 
 
 def ends_at(when: datetime | Duration, now: int, *, name: str) -> int:
     """Convert a duration from `now`, or an absolute time, to a timestamp. Accepts the same forms as `span_or_at`."""
-    span_us, at = span_or_at(when, name=name)
+    span_us, at = span_or_at(when, now, name=name)
     return now + span_us if at is None else at
 
 
@@ -145,6 +169,8 @@ def parse_time(text: str | float, now: int, *, future: bool) -> int | None:
     `future` resolves ambiguous input. If it is true, "2h" is two hours from now and "18:00" is the next 18:00.
     Otherwise they are two hours ago and the last 18:00.
     """
+    if (at := unix_time(text, now)) is not None:
+        return at
     with suppress(UsageError, ValueError, OverflowError, OSError):
         if not isinstance(text, str):
             return now + (1 if future else -1) * to_us(text, name="time")

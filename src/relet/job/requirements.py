@@ -15,6 +15,7 @@ from collections.abc import Set as AbstractSet
 
 from relet.errors import UsageError
 from relet.formats.names import label_name
+from relet.formats.option_values import as_text
 from relet.formats.textsafe import shown
 
 Scalar = str | int | bool
@@ -46,7 +47,7 @@ def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:
             f'The option requires is a {type(needs).__name__}. Give a dictionary: {{"gpu": True}}, or '
             f'{{"gpu": "a100"}}.'
         )
-    return tuple(sorted(_token(key, value) for key, value in needs.items()))
+    return tuple(sorted(_token(as_text(key), as_text(value)) for key, value in needs.items()))
 
 
 def offers(capabilities: Mapping[str, Scalar | Iterable[Scalar]]) -> frozenset[str]:
@@ -54,7 +55,10 @@ def offers(capabilities: Mapping[str, Scalar | Iterable[Scalar]]) -> frozenset[s
 
     A key may have several values, as in `{"gpu": ["a100", "t4"]}`.
     """
-    return frozenset(_token(key, value) for key, values in capabilities.items() for value in _as_iterable(values))
+    pairs = [(key, value) for key, values in capabilities.items() for value in _as_iterable(values)]
+    # A string enum is offered in both forms, because the jobs of Relet 0.7.0 and earlier require "Gpu.A100".
+    pairs += [(as_text(key), as_text(value)) for key, value in pairs]
+    return frozenset(_token(key, value) for key, value in pairs)
 
 
 def parse(text: str) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
-from relet.formats.moment import to_at
+from relet.formats.moment import MAX_PLAIN_SECONDS, to_at
 from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocation, Operation
 from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor
@@ -144,7 +144,8 @@ def _to_input_value(name: str, value: Any) -> Any:
             to_at(value, name=name)
             return value.isoformat()
         case timedelta():
-            return value.total_seconds()
+            seconds = value.total_seconds()
+            return seconds if seconds <= MAX_PLAIN_SECONDS else f"{seconds}s"  # The unit rules out a Unix time.
         case UUID() | Decimal():
             return str(value)
         case Enum():

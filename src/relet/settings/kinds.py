@@ -16,6 +16,7 @@ from relet.errors import UsageError
 from relet.formats.duration import exact_us, format_us, to_bytes, to_us
 from relet.formats.envelope import is_function_reference, keys_setting, parse_key
 from relet.formats.names import WORKER_BYTES, queue_name, worker_name
+from relet.formats.option_values import FLAG_WORDS
 from relet.formats.redact import HIDDEN, redact_url
 from relet.formats.textsafe import one_line, shown
 from relet.job.requirements import offers, parse
@@ -165,10 +166,8 @@ def _parse_optional_count(value: object, name: str) -> int | None:
 
 def _parse_switch(value: object, name: str) -> bool:
     word = str(value).strip().lower()
-    if word in ("true", "1", "yes", "on"):
-        return True
-    if word in ("false", "0", "no", "off"):
-        return False
+    if word in FLAG_WORDS:
+        return FLAG_WORDS[word]
     raise UsageError(f"{name}: {shown(value)} is neither true nor false.")
 
 

@@ -120,6 +120,8 @@ class Circuit:
         breaker does not exist.
         """
         self._run_operation(breakers.trip, by, reason=reason, until=until)
+        if until is None:
+            self._app._option_warnings.check_reason(f"breaker {self.name}", "open", reason)
         self._calls.refresh()
 
     def close(self, *, by: str = "") -> None:

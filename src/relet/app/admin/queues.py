@@ -26,6 +26,8 @@ class Queue(Handle):
         By default, the queue stays paused until you call `resume`.
         """
         run_operation(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
+        if until is None:
+            self._app._option_warnings.check_reason(f"queue {self.name}", "pause", reason)
 
     def resume(self, *, by: str = "") -> bool:
         """Undo `pause` or `close`: the queue starts jobs and accepts new ones again.

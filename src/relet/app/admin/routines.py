@@ -31,6 +31,7 @@ from relet.app.tasks.routine import WhenOptions, build_schedule, with_default_zo
 from relet.app.tasks.task import Call, Producer
 from relet.errors import UsageError
 from relet.formats.names import task_name
+from relet.formats.option_values import convert_options, storable_count
 from relet.job.job import NewJob
 from relet.operations import schedules
 from relet.operations.operation import Input, Invocation
@@ -146,6 +147,7 @@ class RoutineHandle(Handle):
         Manual triggers still work, and running jobs continue.
         """
         run_operation(self._app, self._operations.pause, by, name=self.name, reason=reason)
+        self._app._option_warnings.check_reason(f"{self.kind} {self.name}", "pause", reason, "Call resume() to end it")
 
     def resume(self, *, by: str = "") -> bool:
         """Resume the periodic task from its next scheduled time. Returns False if it was not paused."""
@@ -363,6 +365,7 @@ class Schedules(Handles[ScheduleHandle]):
         self, name: str, task: str, arguments: Mapping[str, Any], options: CallOptions, given: ScheduleOptions
     ) -> Definition:
         """Return the definition that `upsert_by_name` would store. Raises UsageError and PayloadError."""
+        options = convert_options(CallOptions, options, self._app.clock.now)
         local_task = self._app.tasks.get(task)
         settings = self._app.settings
         job = build_job_by_name(
@@ -374,6 +377,7 @@ class Schedules(Handles[ScheduleHandle]):
             lambda: settings.hash_key,
             settings.max_payload_bytes,
         )
+        self._app._option_warnings.check_call(task, arguments, CallOptions, options)
         return self._build(name, job, given)
 
     def list(self, *, search: str = "", after: str | None = None, limit: int | None = None) -> list[ScheduleStatus]:
@@ -392,7 +396,10 @@ class Schedules(Handles[ScheduleHandle]):
         return await self._app._threads.run(partial(self.list, search=search, after=after, limit=limit), "read")
 
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
-        return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app)._default_cron_zone)
+        given = convert_options(ScheduleOptions, given, self._app.clock.now)
+        definition = _build_definition(name, job, given)
+        self._app._option_warnings.check_types(f"a schedule of {job.task}", ScheduleOptions, given)
+        return with_default_zone(definition, given, cast("Any", self._app)._default_cron_zone)
 
     def _put(self, definition: Definition, by: str) -> ScheduleHandle:
         done = run_and_count(self._app, _PUT, by, name=definition.name, definition=definition)
@@ -411,7 +418,7 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
             f"Schedule {name!r}: its call has an idempotency_key, which would allow only one run. Nothing was changed. "
             "Leave the option out, because a schedule enqueues each of its runs only once."
         )
-    failures = given.get("max_consecutive_failures")
+    failures = storable_count(given.get("max_consecutive_failures"))
     return build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)
 
 

@@ -113,8 +113,8 @@ class Webhooks(Handles[WebhookHandle]):
                 name = webhooks.default_name(store, url)
         filters = {
             "events": [events] if isinstance(events, str) else list(events),
-            "queues": [*queues],
-            "tasks": [*tasks],
+            "queues": [queues] if queues and isinstance(queues, str) else [*queues],
+            "tasks": [tasks] if tasks and isinstance(tasks, str) else [*tasks],
         }
         added = run_operation(self._app, webhooks.put, by, name=name, url=url, **filters, secret=secret, format=format)
         return AddedWebhook(added.webhook.name, added.secret)

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from relet.errors import DefinitionError, UsageError
+from relet.formats.option_values import convert_fields
 from relet.formats.textsafe import shown
 from relet.job.keys import HashKey, KeyTemplate
 from relet.rules.limits.limits import MAX_LIMIT, QueueRule, limit_name, rule_of
@@ -57,6 +58,7 @@ class Limit:
     units: int | str = 1
 
     def __post_init__(self) -> None:
+        convert_fields(Limit, self)
         limit_name(self.name)
         if not self.rule.active:
             raise UsageError(

@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from relet.app.aliases import TASK_ALIASES, WithAliases
 from relet.app.handles import Job
 from relet.app.migration_hints import MAX_WAIT_WITHOUT_DEBOUNCE, TaskAdvice, advice_for_context, advice_for_keywords
+from relet.app.option_warnings import OptionWarnings
 from relet.app.tasks.atomic import in_atomic_transaction
 from relet.app.tasks.awaitables import is_async
 from relet.app.tasks.hooks import Around
@@ -50,6 +51,7 @@ from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
 from relet.context.tracing import Tracing
 from relet.errors import PayloadError, UsageError
+from relet.formats.option_values import convert_options
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
 from relet.rules.limits.breaker import Breaker, queue_breaker, task_breaker
@@ -137,6 +139,11 @@ class Producer(Protocol):
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     _hooks: Around
     """The app's hooks."""
+    _option_warnings: OptionWarnings
+
+    def _now(self) -> int:
+        """Return the time on the app's clock."""
+        ...
 
     def _enqueue_call(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""
@@ -247,6 +254,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         If the function takes a `Context` and the caller passes none, it receives the context of the running job.
         Outside a job, it receives a dummy context, which writes nothing to the database.
         """
+        self._warn_if_delayed()
         return self._direct_fn(*self._with_context(args), **kwargs)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
@@ -288,6 +296,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         Raises UsageError for an invalid value, or for options that cannot be combined.
         """
         check_option_names(f"{self.name}.options()", CallOptions, given)
+        given = convert_options(CallOptions, given, self.app._now)
         task = copy.copy(self)
         task._call_options = apply_call_options(self._call_options, self.name, self._codec.signature, given)
         has_conflict_option = task._call_options.on_conflict is not None or task._call_options.rerun is not None
@@ -298,6 +307,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
             )
         if task._call_options.max_wait_us is not None and conflict_action(self._spec, task._call_options) != "debounce":
             raise UsageError(f"task {self.name!r}: {MAX_WAIT_WITHOUT_DEBOUNCE}")
+        self.app._option_warnings.check_call(self.name, self._codec.signature.parameters, CallOptions, given)
         return task
 
     def run_now(self, *args: P.args, **kwargs: P.kwargs) -> Trial[R]:
@@ -358,7 +368,9 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
     def _new_job(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
         """Encode the arguments and build the job for one call, without any I/O. Raises PayloadError and UsageError."""
         encoded = self._encode_args(args, kwargs)
-        return build_job(
+        if kwargs and self._parameter_names is None and not self._spec.is_adapted:
+            self.app._option_warnings.check_keywords(self.name, self._codec.signature.parameters, kwargs)
+        job = build_job(
             job_id,
             self.name,
             self._spec,
@@ -369,6 +381,9 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
             self._codec.max_bytes,
             self._codec.fingerprint,
         )
+        if job.delay_us or job.run_at or job.debounce_us:
+            self.app._option_warnings.check_start(job, self._spec.expires_us, self._spec.deadline_us)
+        return job
 
     def _new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
         """Build a job for a chain. The job will receive the previous job's result as its first argument.
@@ -403,7 +418,15 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         `unique="order:{order_id}"` needs their values.
         """
         hash_key, max_bytes = self.app._hash_key, self._codec.max_bytes
-        return build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, hash_key, max_bytes)
+        job = build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, hash_key, max_bytes)
+        self.app._option_warnings.check_start(job, self._spec.expires_us, self._spec.deadline_us)
+        return job
+
+    def _warn_if_delayed(self) -> None:
+        if self._call_options.delay_us or self._call_options.run_at:
+            option = "delay" if self._call_options.delay_us else "at"
+            message = f"a direct call runs at once, despite {option}=. Write .options({option}=…).enqueue(…)."
+            self.app._option_warnings.log(self.name, "direct call", message)
 
     def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
         if not self._takes_context or (args and isinstance(args[0], Context)):
@@ -461,6 +484,7 @@ class AsyncTask(Task[P, R]):
         self, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, R]:
         """Call the function directly, and return the coroutine to await."""
+        self._warn_if_delayed()
         return self._direct_fn(*self._with_context(args), **kwargs)
 
 

@@ -20,6 +20,7 @@ import msgspec
 from relet.errors import UsageError
 from relet.formats.duration import Duration, format_us, to_us
 from relet.formats.names import breaker_name
+from relet.formats.option_values import Ignored, convert_fields
 from relet.formats.textsafe import clip, shown, storable
 from relet.job.error_matching import error_matches
 from relet.runtime.clock import DAY, MINUTE, MS, SECOND
@@ -111,8 +112,10 @@ class Breaker:
     ignore: tuple[type[BaseException], ...] = ()
     only: tuple[type[BaseException], ...] = (Exception,)
     rule: BreakerRule = field(init=False, repr=False, compare=False)
+    _ignored: Ignored = field(default=(), init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        object.__setattr__(self, "_ignored", convert_fields(Breaker, self))
         within_us = None if self.within is None else _checked_duration_us(self.within, "within")
         if self.failures is None and self.rate is None:
             raise UsageError(
@@ -130,7 +133,9 @@ class Breaker:
         rate = None if self.rate is None else float(self.rate)
         cool_us = _checked_duration_us(self.cool, "cool")
         object.__setattr__(
-            self, "rule", BreakerRule(self.failures, within_us, rate, self.minimum, cool_us, self.probes)
+            self,
+            "rule",
+            BreakerRule(self.failures, within_us, rate, self.minimum or Breaker.minimum, cool_us, self.probes),
         )
 
     def counts(self, error: BaseException) -> bool:

@@ -77,14 +77,16 @@ class EventWaits:
     async def wait_for(self, event: str, hint: Any, until: Timeout, key: str) -> Any:
         name = _checked_event(event)
         self.awaited.add(name)
-        received = await self._receive_one(name, self._type(hint), _due(until, "timeout"), key)
+        received = await self._receive_one(
+            name, self._type(hint), _due(until, "timeout", self._flow.journal.now()), key
+        )
         return None if received is None else received.value
 
     async def next_message(self, event: str, hint: Any, idle: Timeout, key: str) -> Received | None:
         """Return the next event for a `flow.each` loop, or None if no event arrives within `idle`."""
         name = MAILBOX_PREFIX + _checked_event(event)
         self.mailboxes.add(name)
-        return await self._receive_one(name, self._type(hint), _due(idle, "idle"), key)
+        return await self._receive_one(name, self._type(hint), _due(idle, "idle", self._flow.journal.now()), key)
 
     async def first(self, events: Mapping[str, Any], until: Timeout, key: str) -> tuple[str, Any] | None:
         if not isinstance(events, Mapping) or not events:  # pyright: ignore[reportUnnecessaryIsInstance]  passing a list is a likely mistake
@@ -94,7 +96,7 @@ class EventWaits:
             )
         types = {_checked_event(event): self._type(hint) for event, hint in events.items()}
         self.awaited.update(types)
-        due = _due(until, "timeout")
+        due = _due(until, "timeout", self._flow.journal.now())
         flow = self._flow
         with flow.waiter:
             # When the flow resumes, `flow.first` must return the same event as it did the first time.
@@ -332,10 +334,10 @@ def _checked_event(event: object) -> str:
     return name
 
 
-def _due(timeout: Timeout, argument: str) -> _Due:
+def _due(timeout: Timeout, argument: str, now: int) -> _Due:
     if timeout is None:
         return _Due()
-    delay_us, at = end_of_wait(timeout, name=argument)
+    delay_us, at = end_of_wait(timeout, now, name=argument)
     return _Due(delay_us) if at is None else _Due(at=max(1, at))
 
 
