@@ -203,7 +203,8 @@ class JobFailed(ReletError):
     failed attempts.
 
     A workflow can run another task as a child job with `flow.run`, which raises `JobFailed` if that job fails
-    permanently. The attribute `defect` then says whether the cause was a bug, such as a NameError.
+    permanently. The attribute `defect` is then True if the cause was a bug, such as a NameError. It is also True if the
+    job has `at_most_once` and was interrupted, so that it may have done its work.
     """
 
     def __init__(

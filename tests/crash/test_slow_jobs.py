@@ -166,3 +166,14 @@ def test_stop_that_interrupts_nothing_does_not_warn(sqlite_harness: Harness):
     worker.wait()
 
     assert sqlite_harness.events_named("worker.interrupted") == []
+
+
+def test_undo_of_a_cancel_restarts_only_the_jobs_without_at_most_once(harness: Harness):
+    _, jobs = start(harness, cancel_grace="1s")
+    action = tasks.app.bulk.start("cancel", state="running")
+    assert {harness.ended(job).state for job in jobs} == {"cancelled"}
+    assert tasks.app.jobs.again_all(state="cancelled", dry_run=True) == 3
+
+    tasks.app.bulk.undo(action.id)
+    until(lambda: len(tasks.app.dead.list(reason="interrupted")) == 3 and len(harness.marks("began")) >= 9)
+    assert len(harness.marks("began")) == 9

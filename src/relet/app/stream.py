@@ -170,7 +170,7 @@ class StreamReader:
 
     def _text_events(self, news: StreamNews) -> Iterator[StreamEvent]:
         """Yield one event for each series of changes to the same part."""
-        changes = [*self._apply(news.rows), *self._parts.reach_claim(news.epoch)]
+        changes = [*self._apply(news.rows), *self._parts.reach_claim(news.rerun_epoch)]
         last = news.rows[-1] if news.rows else self._position
         epoch, n = max((last.epoch, last.n), (news.epoch, BEFORE_FIRST_ROW))
         self._position = self._position._replace(epoch=epoch, n=n)

@@ -211,16 +211,15 @@ class CommandHost(ExitStack):
         return list(paginate(read_page, items, **inputs))
 
     def perform_bulk(
-        self, operation: Operation[Any], confirmed_ids: Container[str] | None = None, /, **inputs: Any
-    ) -> list[Any]:
-        """Run an action on many jobs or other items, and return what happened to each. With `dry_run`, nothing is
-        changed.
+        self, operation: Operation[T], confirmed_ids: Container[str] | None = None, /, **inputs: Any
+    ) -> tuple[T, list[Any]]:
+        """Run an action on many jobs or other items, and return its result and what happened to each item.
 
         If `confirmed_ids` is given, only the items with those ids are changed.
         """
         changes: list[Any] = []
-        self._invoke(operation, inputs, changes.append, confirmed_ids)
-        return changes
+        result, _ = self._invoke(operation, inputs, changes.append, confirmed_ids)
+        return result, changes
 
     def _invoke(
         self,

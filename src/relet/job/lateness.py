@@ -21,16 +21,18 @@ class StartLimits(NamedTuple):
 
     expires_us: int | None = None
     deadline_us: int | None = None
+    at_most_once: bool = False
+    """Whether a late job whose last run was cut short ends as interrupted instead."""
 
     def for_job(self, claim: Claim, options: Options) -> StartLimits:
         """Return the limits that apply to a job, given these defaults of its task. A job that has started cannot expire."""
         expires_us = None if options.starts(claim.epoch - 1) else options.bound(options.expires_us, self.expires_us)
-        return StartLimits(expires_us, options.bound(options.deadline_us, self.deadline_us))
+        return StartLimits(expires_us, options.bound(options.deadline_us, self.deadline_us), self.at_most_once)
 
     @property
     def earliest_us(self) -> int | None:
         """The age at which the first of the limits is reached."""
-        return min((limit for limit in self if limit is not None), default=None)
+        return min((limit for limit in (self.expires_us, self.deadline_us) if limit is not None), default=None)
 
     def outcome_if_exceeded(self, claim: Claim) -> Outcome | None:
         """Return the outcome with which the job ends if it was claimed too late, and otherwise None."""

@@ -5,17 +5,23 @@ The helpers here support a time limit and a dry run, and report a reason for eac
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import chain
 from typing import Generic, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from relet.errors import NotFound, Refused, StoreError, UsageError
+from relet.formats.ids import as_uuid
 from relet.operations.operation import Input, Invocation
 from relet.records.jobs import Change
 from relet.records.record import Record
 
 T = TypeVar("T")
+Check = Callable[[Sequence[bytes]], Mapping[bytes, str]]
+"""A function that takes job ids, and returns the jobs to skip, each with the reason."""
 
 BATCH_SIZE = 200
 """The number of items per transaction. It is small so that other writers never wait long."""
@@ -102,6 +108,7 @@ def apply_in_batches(
     *,
     size: int = BATCH_SIZE,
     dry_run: bool,
+    check: Check | None = None,
 ) -> Changes:
     """Apply `change` to at most `size` items at a time, and return the totals.
 
@@ -121,7 +128,8 @@ def apply_in_batches(
             batch = [item for item in items if confirmed is None or preview(item).id in confirmed]
             matched += len(batch)
             changed = 0
-            for result in map(preview, batch) if dry_run or not batch else change(batch):
+            batch, skipped = _set_aside(batch, preview, check)
+            for result in chain(map(preview, batch) if dry_run or not batch else change(batch), skipped):
                 count(result.done)
                 changed += result.done
                 if result.why and len(refused) < MAX_REFUSALS_REPORTED:
@@ -130,6 +138,16 @@ def apply_in_batches(
                     call.on_item(result)
             call.report_progress(changed=changed)
     return Changes(matched, call.audit.done or 0, refused)
+
+
+def _set_aside(batch: list[T], preview: Callable[[T], Change], check: Check | None) -> tuple[list[T], list[Change]]:
+    """Return the items that pass the check, and the results for the others."""
+    if check is None or not batch:
+        return batch, []
+    items = {as_uuid(preview(item).id).bytes: item for item in batch}
+    refusals = check(list(items))
+    skipped = [replace(preview(items[job_id]), why=why) for job_id, why in refusals.items()]
+    return [item for job_id, item in items.items() if job_id not in refusals], skipped
 
 
 def _divide(parts: Iterable[Part[T]], size: int) -> Iterator[Part[T]]:

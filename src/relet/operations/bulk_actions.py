@@ -19,7 +19,7 @@ from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none, time_text
 from relet.job.job import to_priority
 from relet.operations import bulk
-from relet.operations.bulk_changes import BulkKindName, BulkRequest, kind_of
+from relet.operations.bulk_changes import REPEATING_KINDS, BulkKindName, BulkRequest, guard_of, kind_of
 from relet.operations.bulk_steps import (
     SelectionCursor,
     backup_of,
@@ -130,16 +130,27 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
     matched = 0
     examples = list[JobRow]()
     dependents = set[bytes]()
+    guard = guard_of(call.store, request)
     while cursor is not None and call.app.clock.steady() <= until:
         rows, cursor = select(call.store, request, now, cursor)
         matched = matched + len(rows)
+        if params.verb in REPEATING_KINDS:
+            skipped = guard.check([row.id for row in rows])
+            rows = [row for row in rows if row.id not in skipped]
         examples = (examples + rows)[:MAX_EXAMPLES]
         if params.verb == "retry":
             dependents |= call.store.insights.skipped_dependents([row.id for row in rows])
         call.yield_connection()
     undoable = kind_of(request).undo is not None
     return BulkPreview(
-        matched, cursor is not None, list(map(JobInfo.of, examples)), undoable, from_at(now), len(dependents)
+        matched,
+        cursor is not None,
+        list(map(JobInfo.of, examples)),
+        undoable,
+        from_at(now),
+        len(dependents),
+        guard.skipped,
+        guard.included,
     )
 
 
@@ -150,7 +161,19 @@ def start(call: Invocation, params: StartBulk) -> BulkAction:
     _check_scope(call, request)
     action = begin(call, request)
     _audit_action(call, action, action.done)
+    if action.skipped and params.verb in REPEATING_KINDS and call.visitor.via == "python":
+        _warn_of_interrupted_jobs(call, request)
     return action
+
+
+def _warn_of_interrupted_jobs(call: Invocation, request: BulkRequest) -> None:
+    """Log how many interrupted jobs the new action has skipped so far."""
+    guard = guard_of(call.store, request)
+    after = None
+    while items := call.store.insights.bulk_items(call.job_id, "skipped", bulk.BATCH_SIZE, after):
+        guard.check([item.job_id for item in items])
+        after = items[-1].job_id
+    guard.warn(call)
 
 
 def begin(call: Invocation, request: BulkRequest) -> BulkAction:
@@ -199,6 +222,8 @@ def undo(call: Invocation, params: OneBulk) -> BulkAction:
 
     Undoing a cancel enqueues copies of the jobs, with new ids. Undoing a retry returns the jobs to the dead letters,
     unless they have started. Undoing a delete restores the jobs, except for flows, which have no backup.
+
+    The copy of a job with `at_most_once` whose last run was cut short becomes a dead letter, instead of running.
 
     If a job's queue is closed to new jobs, the undo is refused or stops at that job. Repeat the undo when the queue is
     open again.

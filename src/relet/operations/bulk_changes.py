@@ -17,14 +17,16 @@ from relet.formats.ids import id_text
 from relet.job.job import NewJob, ParentEnd, TimeLimits, options_of
 from relet.job.state import State
 from relet.job.stored_texts import KEPT_UP
-from relet.operations.job_copy import copy_of, restored_copy_of
+from relet.operations.job_copy import copy_of, restored_copy_of, with_open_start
 from relet.operations.matching import PENDING_STATES, JobQuery
+from relet.operations.repeats import RepeatGuard
 from relet.runtime.clock import Ids
 from relet.store.port.admin import DeadLetterFacts, JobTies
 from relet.store.port.rows import EdgeRow, JobRow
 from relet.store.port.store import Store
 
 BulkKindName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "again", "delete"]
+REPEATING_KINDS = ("retry", "again")
 FINISHED = (State.SUCCEEDED, State.CANCELLED)
 MAX_TRANSACTION_CHARS = 2_000_000
 """The maximum size of the job data (copies or backups of jobs) that a bulk action writes in one transaction.
@@ -147,11 +149,30 @@ def _unless_run_again(change: BulkChange) -> BulkChange:
     """Wrap a bulk change so that it skips jobs that have started another run since the bulk action selected them."""
 
     def restricted(run: BulkRun, jobs: Jobs) -> list[str]:
-        unchanged = [(row, snapshot) for row, snapshot in jobs if row.epoch == snapshot.epoch]
-        refusals = dict(zip(_ids(unchanged), change(run, unchanged), strict=True))
-        return [refusals.get(row.id, _RAN_AGAIN) for row, _ in jobs]
+        ran_again = {row.id: _RAN_AGAIN for row, snapshot in jobs if row.epoch != snapshot.epoch}
+        return _change_except(run, jobs, change, ran_again)
 
     return restricted
+
+
+def guard_of(store: Store, request: BulkRequest) -> RepeatGuard:
+    """Return the guard for a request to retry jobs, or to run them again."""
+    return RepeatGuard(store, request.query, has_ids=request.ids is not None, is_retry=request.verb == "retry")
+
+
+def _unless_interrupted(change: BulkChange) -> BulkChange:
+    """Wrap a bulk change so that it skips the interrupted jobs that its request may not repeat."""
+
+    def restricted(run: BulkRun, jobs: Jobs) -> list[str]:
+        return _change_except(run, jobs, change, guard_of(run.store, run.request).check(_ids(jobs)))
+
+    return restricted
+
+
+def _change_except(run: BulkRun, jobs: Jobs, change: BulkChange, skipped: dict[bytes, str]) -> list[str]:
+    others = [(row, snapshot) for row, snapshot in jobs if row.id not in skipped]
+    refusals = skipped | dict(zip(_ids(others), change(run, others), strict=True))
+    return [refusals[row.id] for row, _ in jobs]
 
 
 def _refusal_unless(state: State | None, *allowed: State) -> str:
@@ -190,6 +211,7 @@ def _undo_cancel(run: BulkRun, jobs: Jobs) -> list[str]:
     return _copy_jobs(run, jobs, build, is_undo=True)
 
 
+@_unless_interrupted
 def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
     def build(row: JobRow, snapshot: JobSnapshot, ties: JobTies) -> NewJob | str:
         why = _refusal_unless(row.state, *FINISHED) or _why_not_independent(run, row, ties)
@@ -209,6 +231,9 @@ def _copy_jobs(
     jobs cannot run ahead of the refused job.
     """
     ties = run.store.insights.job_ties(_ids(jobs))
+    may_repeat = run.request.ids is not None and not is_undo
+    cancelled = [row.id for row, _ in jobs if row.state is State.CANCELLED and not may_repeat]
+    histories = run.store.insights.run_histories(cancelled)
     copies: dict[bytes, NewJob] = {}
     refusals: dict[bytes, str] = {}
     for row, snapshot in jobs:
@@ -223,7 +248,7 @@ def _copy_jobs(
         if isinstance(built, str):
             refusals[row.id] = built
         else:
-            copies[row.id] = built
+            copies[row.id] = with_open_start(built, histories.get(row.id))
     refusals |= _enqueue_copies(run, copies, is_undo=is_undo)
     return [refusals.get(row.id, "") for row, _ in jobs]
 
@@ -373,6 +398,7 @@ def _undo_prioritize(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 @_unless_run_again
+@_unless_interrupted
 def _retry(run: BulkRun, jobs: Jobs) -> list[str]:
     letters = run.store.insights.dead_letters(_ids(jobs))
     for row, snapshot in jobs:

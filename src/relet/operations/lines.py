@@ -13,7 +13,9 @@ from relet.errors import NotFound, Refused
 from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.operations import bulk
+from relet.operations.matching import JobQuery
 from relet.operations.operation import Id, Input, Invocation, Note, PageSize, act, query
+from relet.operations.repeats import RepeatGuard
 from relet.operations.retries import (
     Retried,
     report_retry,
@@ -95,10 +97,17 @@ class RetryHead(Head):
 def retry(call: Invocation, params: RetryHead) -> Retried:
     """Retry the first job in a group of jobs that run in order. It runs now, and stays ahead of the others.
 
-    The job must be dead or waiting for its next attempt.
+    The job must be dead or waiting for its next attempt. An interrupted job with `at_most_once`, or its flow, is
+    retried only if `head` names it.
     """
     head = _require_head(call, params)
     if head.state is State.DEAD:
+        guard = RepeatGuard(call.store, JobQuery(), has_ids=params.head is not None, is_retry=True)
+        if why := guard.check([head.id]).get(head.id):
+            raise Refused(
+                f"The first job with the order key {params.key!r} was not retried, because {why}: "
+                f"relet dead retry {id_text(head.id)}"
+            )
         done = call.store.retry_dead(head.id, None, call.by, dependents=params.dependents)
     elif head.state is State.SCHEDULED:
         done = call.store.snooze(head.id, None) is State.SCHEDULED

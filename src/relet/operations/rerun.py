@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any
@@ -12,14 +12,15 @@ import msgspec
 from relet.codec import stored_arguments
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.ids import id_text
+from relet.job.at_most_once import RunHistory
 from relet.job.job import NewJob, options_of
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.arguments import encode_arguments, record_correction
-from relet.operations.bulk import Changes
 from relet.operations.bulk_changes import MAX_TRANSACTION_CHARS
-from relet.operations.job_copy import copy_of, with_arguments, with_declaration
+from relet.operations.job_copy import copy_of, with_arguments, with_declaration, with_open_start
 from relet.operations.operation import EnqueuedHandle, Invocation, act
+from relet.operations.repeats import RepeatGuard, Repeats
 from relet.operations.retries import (
     Retries,
     report_retries,
@@ -64,12 +65,15 @@ def run_again(call: Invocation, params: RunAgain) -> EnqueuedJob:
 
 
 @act("jobs.run-again-matching", "/jobs/again")
-def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
+def run_many_again(call: Invocation, params: ManyJobs) -> Repeats:
     """Enqueue copies of the succeeded or cancelled jobs that match the filters, or of the jobs in `ids`.
 
     The oldest job is copied first. If several jobs have the same unique key, only the newest of them is copied. With
     `dry_run`, only count the jobs.
+
+    A cancelled job with `at_most_once` whose run was cut short, or its flow, is copied only if `ids` names it.
     """
+    guard = RepeatGuard(call.store, params, has_ids=params.ids is not None, is_retry=False)
     rule = COPY_FINISHED if params.ids is None else COPY_ANY
     jobs = oldest_first(select_jobs(call, params, rule))
     newest = {_unique_key(job.row): job.id for job in jobs if job.row is not None}
@@ -77,22 +81,29 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
     def copy_batch(batch: list[SelectedJob]) -> Iterator[Change]:
         rows = call.store.insights.jobs_by_id([job.id for job in batch])
         yield from (COPY_FINISHED.refusal(job.id, None) for job in batch if job.id not in rows)
+        cancelled = [row.id for row in rows.values() if row.state is State.CANCELLED and params.ids is None]
+        histories = call.store.insights.run_histories(cancelled)
         for key, group in groupby(rows.values(), _unique_key):
             if key is None:
-                yield from _enqueue_copies(call, list(group))
+                yield from _enqueue_copies(call, list(group), histories)
                 continue
             # If several jobs have the same unique key, copy only the newest.
             # The key alone would not prevent duplicates, because one copy may finish before the next is enqueued.
             for row in group:
                 if newest.get(key, row.id) == row.id:
-                    yield from _enqueue_copies(call, [row])
+                    yield from _enqueue_copies(call, [row], histories)
                 else:
                     yield bulk.refused(id_text(row.id), "a newer job with the same unique key replaces it", row.state)
 
-    return bulk.apply_in_batches(call, bulk.in_parts(jobs), copy_batch, rule.preview, dry_run=params.dry_run)
+    changes = bulk.apply_in_batches(
+        call, bulk.in_parts(jobs), copy_batch, rule.preview, dry_run=params.dry_run, check=guard.check
+    )
+    return guard.report(call, changes)
 
 
-def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change]:
+def _enqueue_copies(
+    call: Invocation, rows: Sequence[JobRow], histories: Mapping[bytes, RunHistory]
+) -> Iterator[Change]:
     """Enqueue a copy of each job, and yield the results.
 
     The copies are written in one call if possible. They are written one by one if they are large, or if one of them is
@@ -100,7 +111,12 @@ def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change
     """
     if len(rows) == 1 or sum(len(row.args) for row in rows) <= MAX_TRANSACTION_CHARS:
         try:
-            copies = call.write_jobs([_checked_copy(call, row, call.app.ids.job(), {}) for row in rows])
+            copies = call.write_jobs(
+                [
+                    with_open_start(_checked_copy(call, row, call.app.ids.job(), {}), histories.get(row.id))
+                    for row in rows
+                ]
+            )
         except (Refused, NotFound, UsageError) as error:  # For example, the stored arguments no longer fit the task.
             if len(rows) == 1:
                 yield bulk.refused(id_text(rows[0].id), str(error), rows[0].state)
@@ -109,7 +125,7 @@ def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change
             yield from map(copy_result, rows, copies)
             return
     for row in rows:
-        yield from _enqueue_copies(call, [row])
+        yield from _enqueue_copies(call, [row], histories)
 
 
 def copy_result(row: JobRow, copy: EnqueuedHandle) -> Change:
@@ -164,7 +180,12 @@ class RetryJobs(ManyJobs):
 
 @act("jobs.retry-matching", "/jobs/retry")
 def retry_many(call: Invocation, params: RetryJobs) -> Retries:
-    """Retry the selected dead jobs, oldest first, with their counters reset. With `dry_run`, only count them."""
+    """Retry the selected dead jobs, oldest first, with their counters reset. With `dry_run`, only count them.
+
+    An interrupted job with `at_most_once` is skipped, unless the request names its id, its cause, or its task without
+    `error`, `text` and `search`. Its flow and its undo job are retried only by id.
+    """
+    guard = RepeatGuard(call.store, params, has_ids=params.ids is not None, is_retry=True)
     selected: list[bytes] = []
 
     def retry_one(job_id: bytes) -> Change:
@@ -190,5 +211,6 @@ def retry_many(call: Invocation, params: RetryJobs) -> Retries:
         retry_batch,
         RETRY.preview,
         dry_run=params.dry_run,
+        check=guard.check,
     )
-    return report_retries(call, changes, selected)
+    return report_retries(call, guard.report(call, changes), selected)

@@ -8,8 +8,9 @@ from msgspec.structs import asdict
 
 from relet.formats.ids import as_uuid
 from relet.logs import get_logger
-from relet.operations.bulk import BATCH_SIZE, Changes
+from relet.operations.bulk import BATCH_SIZE
 from relet.operations.operation import Invocation
+from relet.operations.repeats import Repeats
 from relet.records.jobs import Change
 from relet.store.port.store import Store
 
@@ -21,7 +22,7 @@ class Retried(Change, frozen=True):
     """The number of jobs that depend on the retried job, and stay cancelled."""
 
 
-class Retries(Changes, frozen=True):
+class Retries(Repeats, frozen=True):
     """The result of retrying many dead jobs."""
 
     still_cancelled: int = 0
@@ -52,7 +53,7 @@ def report_retry(call: Invocation, change: Change) -> Retried:
     return Retried(**asdict(change), still_cancelled=report_cancelled(call, [as_uuid(change.id).bytes]))
 
 
-def report_retries(call: Invocation, changes: Changes, job_ids: Sequence[bytes]) -> Retries:
+def report_retries(call: Invocation, changes: Repeats, job_ids: Sequence[bytes]) -> Retries:
     """Add the number of dependents that stay cancelled to the result of retrying these jobs."""
     return Retries(**asdict(changes), still_cancelled=report_cancelled(call, job_ids))
 

@@ -25,7 +25,7 @@ def streamed_parts(insights: Insights, job_id: bytes) -> list[StreamPart]:
             if key_of(entries) is not None:  # It is shown like a result that the caller may not decrypt.
                 return [StreamPart("", decode_value(entries), cut=False)]
             changes += parts.apply(epoch, n, decode_row(entries))
-        for change in [*changes, *parts.reach_claim(news.epoch)]:
+        for change in [*changes, *parts.reach_claim(news.rerun_epoch)]:
             if change.replaces:
                 pieces[change.part] = []
             pieces[change.part].append(change.text)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from relet.errors import NotFound, StepFailed
 from relet.formats.ids import id_text
 from relet.formats.textsafe import one_line
+from relet.job.job import options_of
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
@@ -18,8 +19,10 @@ from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.workers import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
+from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_undo
 from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.waits import closed_breakers
+from relet.store.port.rows import JobRow
 from relet.store.port.store import Insights
 
 
@@ -36,7 +39,27 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
         situation = replace(situation, max_attempts=task._spec.retry.max, outage_attempts=task._spec.retry.outage)
     advice = WorkerAdvice(call.store.insights, call.loaded_tasks)
     situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
+    if row.state is State.DEAD:
+        situation = replace(situation, dead_advice=_advice_after_interruption(call.store.insights, row))
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))
+
+
+def _advice_after_interruption(insights: Insights, row: JobRow) -> str:
+    """Return the advice for a flow's interrupted child job, or for a job whose retry would repeat one, or else ""."""
+    interrupted = insights.interrupted_jobs([row.id]).get(row.id)
+    if interrupted is None:
+        return ""
+    if (flow := insights.flow(row.id)) is not None:
+        if flow.undoes:
+            return advice_for_undo(id_text(row.id), id_text(interrupted))
+        return advice_for_flow(id_text(interrupted), is_undone=flow.released)
+    options = options_of(row.options)
+    if options.flow is None or (parent := insights.flow(bytes.fromhex(options.flow))) is None:
+        return ""
+    is_given_up = options.discarded or parent.released or parent.state is State.CANCELLED
+    if not is_given_up and parent.state is State.SUCCEEDED:
+        return ""
+    return advice_for_child(id_text(row.id), id_text(parent.job_id), is_given_up=is_given_up)
 
 
 def _explain_job(insights: Insights, job: JobSituation) -> list[str]:

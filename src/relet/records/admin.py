@@ -56,6 +56,10 @@ class BulkPreview(Record, frozen=True):
     """
     cancelled_dependents: int = 0
     """For a retry, the number of dependent jobs that stay cancelled unless `dependents` is set."""
+    interrupted_skipped: int = 0
+    """How many of the matches would be skipped, because they would repeat an interrupted job with `at_most_once`."""
+    interrupted_included: int = 0
+    """How many of the matches would repeat such a job, because the request names them."""
 
 
 class BulkJob(Record, frozen=True):

@@ -22,6 +22,7 @@ from relet.operations import jobs, reorder, rerun
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.python import iterate_items, run_and_collect, run_and_count, run_operation
+from relet.operations.repeats import would_change
 from relet.records.jobs import Change, JobInfo
 from relet.records.record import compact
 
@@ -196,6 +197,8 @@ class Jobs(AdminNamespace):
     def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Enqueue a copy of each matching job that succeeded or was cancelled, and return their number.
 
+        A job with `at_most_once` whose run was cut short is skipped, with a warning in the log. Use `again` for it.
+
         With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(rerun.run_many_again, by, query, dry_run)
@@ -206,6 +209,7 @@ class Jobs(AdminNamespace):
         """Retry the permanently failed jobs that match the filters, and return their number.
 
         Each job starts again with its full number of attempts. `dependents` works as in `app.dead.retry`.
+        Interrupted jobs with `at_most_once` are skipped as in `app.dead.retry_all`.
 
         With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
@@ -216,7 +220,7 @@ class Jobs(AdminNamespace):
     ) -> int:
         reject_empty_filters("app.jobs", query)
         changes = run_operation(self._app, operation, by, **filter_arguments(query), **given, dry_run=dry_run)
-        return changes.matched if dry_run else changes.done
+        return would_change(changes) if dry_run else changes.done
 
     def _unfinished_ids(self, ids: Sequence[UUID]) -> Sequence[str]:
         """Return the ids of the jobs that have not finished.

@@ -21,6 +21,7 @@ from relet.formats.textsafe import clip
 from relet.operations import bulk_actions
 from relet.operations.bulk_changes import BULK_KINDS, BulkKindName
 from relet.operations.bulk_steps import step
+from relet.operations.repeats import interruption_notes
 from relet.operations.short_ids import resolve_job_id
 from relet.records.admin import BulkAction
 from relet.records.formatting import ago, plural
@@ -77,7 +78,10 @@ def run_start(host: CommandHost, args: Namespace, out: Output) -> int:
         print_still_cancelled(args, out, preview.cancelled_dependents)
     if args.action == "delete":
         out.info("an undo restores the deleted jobs, except for flows, which get no backup")
-    description = f"{'at least ' if preview.more else ''}{plural(preview.matched, 'job')}"
+    skipped = preview.interrupted_skipped
+    for note in interruption_notes(skipped, preview.interrupted_included, is_retry=args.action == "retry"):
+        out.info(note)
+    description = f"{'at least ' if preview.more else ''}{plural(preview.matched - skipped, 'job')}"
     if not out.confirm(
         args, args.action, description, TYPED_CONFIRMATION_THRESHOLD + 1 if preview.more else preview.matched
     ):

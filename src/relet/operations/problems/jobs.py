@@ -44,6 +44,8 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
     for group in stuck[StuckReason.HELD_FLOW]:
         what = f"{_count(group, 'dead flow')} neither finished nor undone ({group.name})"
         advice = "undo it, or fix the error and continue it: relet dead retry {id}"
+        if snapshot.store.insights.interrupted_jobs([group.oldest_id]):
+            advice = "check its interrupted child job, which a retry would run again: relet why {id}"
         problem = _stuck(Kind.FLOW_HELD, "warning", group, what, advice)
         yield replace(problem, alerted_with=snapshot.failures.key_of_job(group.oldest_id))
     for group in stuck[StuckReason.EVENT_WAIT]:

@@ -10,6 +10,7 @@ from relet.job.state import State
 from relet.job.stream import Reset
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx
+from relet.store.jobs.interruptions import read_histories
 from relet.store.port.streams import OUTLINE_LEVEL, STREAM_PAGE, StampedProgress, StreamNews, StreamPosition, StreamRow
 from relet.store.port.values import LogLine
 
@@ -37,7 +38,7 @@ class StreamReading(StoreMethods):
     """The store methods that read streamed text."""
 
     def stream_news(self, positions: Sequence[StreamPosition]) -> dict[StreamPosition, StreamNews]:
-        """Return the news for those positions that have any. That takes one statement, unless a job has ended."""
+        """Return the news for those positions that have any. One statement does, unless a job ends or reruns."""
         listed = msgspec.json.encode([(job_id.hex(), *rest) for job_id, *rest in positions]).decode()
         packed = b"".join(position.job_id for position in positions)  # SQLite cannot take bytes from JSON.
         with self._db.single_read() as tx:
@@ -51,7 +52,24 @@ class StreamReading(StoreMethods):
                 if news.may_be_deleted and position.job_id in ends:
                     news.epoch, news.ended_as = ends[position.job_id]
                     news.may_be_deleted = False
+        self._find_reruns(found)
         return found
+
+    def _find_reruns(self, found: dict[StreamPosition, StreamNews]) -> None:
+        """Set `rerun_epoch` for each job that was claimed again. A claim that only makes a dead letter is no rerun."""
+        claimed = {
+            position: news
+            for position, news in found.items()
+            if news.epoch > 1 and (news.epoch > position.epoch or news.ended_as is not None)
+        }
+        if not claimed:
+            return
+        with self._db.single_read() as tx:
+            histories = read_histories(tx, {position.job_id for position in claimed})
+        for position, news in claimed.items():
+            news.rerun_epoch = news.epoch
+            if (history := histories.get(position.job_id)) and history.is_interrupted:
+                news.rerun_epoch = min(news.epoch, history.options.starts(history.claims))
 
     def stream_outline(self, until: StreamPosition) -> list[StreamRow]:
         """Return the rows up to a position that a reader needs in order to continue there."""

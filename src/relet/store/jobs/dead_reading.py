@@ -7,9 +7,11 @@ from itertools import islice
 from typing import Any
 
 from relet.formats.redact import redact
+from relet.job.at_most_once import RunHistory
 from relet.rules.monitoring.cause import cause_key
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx
+from relet.store.jobs.interruptions import find_interrupted, read_histories
 from relet.store.jobs.reorder import job_params
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, mention_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadPosition, DeadRow
@@ -33,6 +35,21 @@ class DeadLetterReading(StoreMethods):
             return {
                 row[0]: _dead_row(row) for row in tx.each("dead_letter", [{"job_id": job_id} for job_id in job_ids])
             }
+
+    def run_histories(self, job_ids: Sequence[bytes]) -> dict[bytes, RunHistory]:
+        """Return the facts that tell whether the last run of each of these jobs was cut short."""
+        if not job_ids:
+            return {}
+        with self._db.read() as tx:
+            return read_histories(tx, job_ids)
+
+    def interrupted_jobs(self, job_ids: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Return those jobs whose retry or copy would repeat an interrupted job with `at_most_once`, each with that job.
+
+        That is the job itself, or for a flow or an undo job a child job at any depth.
+        """
+        with self._db.read() as tx:
+            return find_interrupted(tx, job_ids)
 
     def dead(self, wanted: DeadFilter) -> list[DeadRow]:
         """Return a page of the dead letters that match the filter, highest id first."""

@@ -15,6 +15,7 @@ from functools import cache, partial
 from operator import itemgetter
 from typing import Any
 
+from relet.job.at_most_once import refusal_to_repeat, was_interrupted
 from relet.job.job import Claim, Counters, options_of
 from relet.job.lateness import LATE_BATCH, StartLimits
 from relet.job.settlement import Policy, Settle, settle
@@ -163,6 +164,8 @@ def _next_claim(row: Sequence[Any], now: int) -> Claim:
 
 def _settle_if_late(claim: Claim, defaults: StartLimits) -> Settle | None:
     outcome = defaults.for_job(claim, options_of(claim.options)).outcome_if_exceeded(claim)
+    if outcome is not None and defaults.at_most_once and was_interrupted(claim):
+        outcome = refusal_to_repeat(claim, ())
     timing = (claim.queue, claim.task, claim.claimed_at - claim.ready_at, -1)
     return None if outcome is None else settle(claim, outcome, Policy(), jitter(), timing)
 

@@ -63,6 +63,8 @@ class StreamNews(msgspec.Struct):
     rows: list[StreamRow] = msgspec.field(default_factory=list[StreamRow])
     epoch: int = 0
     """The number of the job's latest claim, or 0 if that is no news."""
+    rerun_epoch: int = 0
+    """The unfinished text of claims before this one is withdrawn. It lags behind `epoch` if `at_most_once` stops the job."""
     progress: StampedProgress | None = None
     ended_as: State | None = None
     may_be_deleted: bool = False

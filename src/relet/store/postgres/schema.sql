@@ -603,7 +603,7 @@ create table relet.step (
     args text,
     value text,
     result_no bigint,                   -- The order in which concurrent branches received their results.
-    defect integer,                     -- As in `dead`.
+    defect integer,                     -- As in `dead`, or 2 for an interrupted child job with `at_most_once`.
     event_position bigint,              -- A wait takes only an event with a higher `position`.
     generation integer,                 -- How often the step was reset after it had succeeded.
     primary key (job_id, round, name, key)

@@ -545,7 +545,7 @@ create table relet_step (
     args text,
     value text,
     result_no integer,                  -- The order in which concurrent branches received their results.
-    defect integer,                     -- As in `dead`.
+    defect integer,                     -- As in `dead`, or 2 for an interrupted child job with `at_most_once`.
     event_position integer,             -- A wait takes only an event with a higher `position`.
     generation integer,                 -- How often the step was reset after it had succeeded.
     primary key (job_id, round, name, key)

@@ -40,7 +40,15 @@ from relet.web.pages.flows import earlier_answer, parse_event_value
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.page import ROOT, PageRequest
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.results import UndoForm, confirm_label, new_value, past_tense, result_message, undo_of
+from relet.web.pages.results import (
+    UndoForm,
+    confirm_label,
+    confirm_notes,
+    new_value,
+    past_tense,
+    result_message,
+    undo_of,
+)
 from relet.web.perform import perform
 from relet.web.problem import HttpProblem, problem_of
 from relet.web.render import NO_REFUSAL, Refusal, zone_name
@@ -259,6 +267,7 @@ class FormHandler:
             form=form,
             preview=preview,
             label=confirm_label(form.verb, preview),
+            notes=confirm_notes(form.verb, preview or {}),
             matching=str(PageQuery.of(form.fields)),
             typed=preview is not None and _needs_typed_confirmation(preview),
             reason=next((name for name in ("reason", "note") if name in input_fields), "note_for_audit"),

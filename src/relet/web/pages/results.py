@@ -15,6 +15,7 @@ from relet.formats.moment import is_now
 from relet.operations.bulk_changes import BULK_KINDS
 from relet.operations.operation import AnyOperation
 from relet.operations.queues import describe_skipped
+from relet.operations.repeats import interruption_notes
 from relet.operations.retries import still_cancelled_text
 from relet.records.admin import HoldChange
 from relet.records.dead import DeadJob
@@ -55,8 +56,17 @@ def past_tense(verb: str) -> str:
 
 def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
     """Return the label of a confirmation button, such as "Cancel 2,500 jobs"."""
-    jobs = f" {'at least ' if preview.get('more') else ''}{plural(preview['matched'], 'job')}" if preview else ""
+    jobs = ""
+    if preview:
+        count = preview["matched"] - preview.get("interrupted_skipped", 0)
+        jobs = f" {'at least ' if preview.get('more') else ''}{plural(count, 'job')}"
     return f"Run{jobs} again" if verb in ("again", "run") else f"{verb.capitalize()}{jobs}"
+
+
+def confirm_notes(verb: str, preview: Mapping[str, Any]) -> list[str]:
+    """Return what a confirmation says about the interrupted jobs among its matches."""
+    skipped = preview.get("interrupted_skipped", 0)
+    return interruption_notes(skipped, preview.get("interrupted_included", 0), is_retry=verb == "retry")
 
 
 def result_message(
