@@ -6,6 +6,7 @@ calls.py       the description of one call, and how random ones are drawn
 tasks.py       the app, whose tasks behave as their calls describe
 model.py       what the test knows about each job, and the rules for starting and ending one
 checks.py      the invariants that hold after every step, and the check of `why`
+repeats.py     the invariant of `at_most_once`
 worker.py      a test harness that can keep several jobs running
 player.py      the steps: everything that producers, workers and operators can do
 recovery.py    the end of each sequence, which removes all causes and expects every job to end

@@ -54,7 +54,7 @@ def _run_all(engine: str, stage: Stage, seeds: range) -> int:
     failures = 0
     for done, seed in enumerate(seeds, 1):
         try:
-            stage.run(seed)
+            stage.run(seed, interrupts=seed % 2 == 1)
         except Violation as violation:
             failures += 1
             print(f"{violation}\nRepeat it: python -m tests.combinations --engine {engine} --seed {seed} --sequences 1")

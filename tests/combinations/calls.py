@@ -31,6 +31,8 @@ TASKS = (
     "chunked",
     "chunked",
 )
+ONCE = ("once", "limited_once")
+"""The tasks with `at_most_once`."""
 FLOWS = ("flow", "limited_flow")
 BEHAVIOURS = ("fail", "reject", "reject", "fail once", "snooze", "overrun")
 FLOW_BEHAVIOURS = ("fail", "reject", "sleep", "wait")
@@ -113,17 +115,20 @@ class CallSource:
     than many that meet rarely (Groce and others, "Swarm Testing", 2012).
     """
 
-    def __init__(self, rng: Random, names: Iterator[str]) -> None:
+    def __init__(self, rng: Random, names: Iterator[str], *, interrupts: bool) -> None:
         self._rng = rng
         self._names = names
         self._chances = {option: chance * rng.choice((0, 0, 1, 2.5)) for option, (chance, _) in OPTIONS.items()}
         self._tasks = rng.sample(TASKS, rng.randint(1, 4))
+        if interrupts:
+            self._tasks = [rng.choice(ONCE), rng.choice(("flow", self._tasks[0]))]
+        self._child_tasks = [*self._tasks, *(ONCE if interrupts else ("plain", "plain"))]
         self._failure_chance = rng.choice((0.1, 0.3, 0.6))
 
     def draw(self, parents: Sequence[str], depth: int = 0) -> Spec:
         """Draw a call, which may come after some of `parents`."""
         rng = self._rng
-        task = rng.choice(self._tasks if depth == 0 else [*self._tasks, "plain", "plain"])
+        task = rng.choice(self._tasks if depth == 0 else self._child_tasks)
         task = "plain" if task in FLOWS and depth > 1 else task
         spec = call(next(self._names), task=task, customer=rng.choice(CUSTOMERS))
         if rng.random() < self._failure_chance:

@@ -10,7 +10,7 @@ from relet.job.outcome import Outcome
 from tests.combinations.calls import FLOWS, unique_key_of
 from tests.combinations.model import KnownJob, Model, Violation
 
-_LIMITED_TASKS = ("limited", "rated", "limited_flow")
+_LIMITED_TASKS = ("limited", "rated", "limited_flow", "limited_once")
 _NOT_BLOCKED = re.compile(
     "Nothing is in its way|no unfinished dependencies|the limit has capacity|any live worker starts|has finished. A live"
     "|It was due|jobs? (is|are) ahead of it in queue|No (live )?worker|not defined yet"

@@ -102,6 +102,24 @@ def _bulk(source: "StepSource") -> Arguments | None:
     return (source.bulk_actions[-1], verb), rng.choice(filters) | options
 
 
+def _retry_by_filter(source: "StepSource") -> Arguments | None:
+    tasks = [job.info.task for job in source.model.known_jobs() if job.is_dead]
+    if not tasks:
+        return None
+    task = {"task": source.rng.choice(tasks)}
+    filters = ({}, {"state": "dead"}, {"reason": "interrupted"}, task, task | {"error": "e"})
+    return (source.rng.random() < 0.5,), source.rng.choice(filters)
+
+
+def _line_without_id(source: "StepSource") -> Arguments | None:
+    arguments = _line(source)
+    return arguments and (arguments[0], {"by_id": False})
+
+
+def _while_running(source: "StepSource") -> Arguments | None:
+    return ((), {}) if any(job.info.state is State.RUNNING for job in source.model.known_jobs()) else None
+
+
 def _undo_bulk(source: "StepSource") -> Arguments | None:
     return _choices(tuple(source.bulk_actions[-2:]))(source) if source.bulk_actions else None
 
@@ -152,20 +170,35 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
     "undo_bulk": (6, _undo_bulk),
 }
 """The steps of which each sequence uses a random part."""
+INTERRUPTING: dict[str, tuple[float, Draw]] = {
+    "start_once": (14, _choices()),
+    "crash": (12, _while_running),
+    "stop": (6, _while_running),
+    "give_back": (1, _choices()),
+    "set_breaker": (1, _choices((False, True))),
+    "retry_all": (12, _retry_by_filter),
+    "retry_line": (2, _line_without_id),
+    "again_all": (2, _choices()),
+    "cancel": (6, _job_in((State.READY, State.RUNNING))),
+    "bulk": (8, _bulk),
+}
+"""The further steps of a sequence that is about interrupted jobs with `at_most_once`."""
 
 
 class StepSource:
     """Draws the steps of a sequence."""
 
-    def __init__(self, rng: Random, model: Model) -> None:
+    def __init__(self, rng: Random, model: Model, *, interrupts: bool) -> None:
         self.rng = rng
         self.model = model
         self.names = (f"j{number}" for number in count(1))
         self.batches: list[str] = []
         self.bulk_actions: list[str] = []
-        self._calls = CallSource(rng, self.names)
+        self._calls = CallSource(rng, self.names, interrupts=interrupts)
         self._transactions = rng.choice((("",), ("", "own", "app")))
         self._kinds = ALWAYS | {name: kind for name, kind in SOMETIMES.items() if rng.random() < 0.35}
+        if interrupts:
+            self._kinds |= INTERRUPTING
         if "bulk" in self._kinds:
             self._kinds["undo_bulk"] = SOMETIMES["undo_bulk"]
 

@@ -40,8 +40,10 @@ class KnownJob:
     """Whether a flow enqueued the job."""
     has_started: bool = False
     was_dead: bool = False
-    interrupted_args: object = None
-    """The arguments of a run that has lost its worker since the job was last dead."""
+    open_run_args: object = None
+    """With `at_most_once`, the arguments of a run that has begun and has not come to its own end."""
+    may_repeat: bool = False
+    """Whether a request has named the job since it was last dead."""
     was_restored: bool = False
     may_be_merged: bool = False
     """Whether another call had the job's unique key, and so may have changed its options and parents."""
@@ -80,6 +82,7 @@ class Model:
         self.queue_limits: set[str] = set()
         self.slots = 1
         """The highest concurrency that the limit `slots` has had."""
+        self.is_breaker_open = False
         self.is_recovering = False
         self.may_restore = False
         """Whether a retry with dependents may have happened since the jobs were last checked."""
@@ -136,9 +139,11 @@ class Model:
             before, was_deleted = job.info.state, job.is_deleted
             was_skipped = before is State.CANCELLED and (job.info.error or "").startswith("skipped: its dependency")
             job.info, job.is_deleted = info, False
+            if job.open_run_args != info.args:  # A duplicate has replaced the arguments, so this is a new call.
+                job.open_run_args = None
             if info.state is State.DEAD:
                 job.was_dead = True
-                job.interrupted_args = None
+                job.may_repeat = False
                 job.not_before, job.expires_at, job.deadline_at = -inf, inf, inf
             if was_skipped and self.may_restore and info.state is not before:
                 job.was_restored = True
@@ -181,8 +186,6 @@ class Model:
         return list(self._reasons_not_to_start(job))
 
     def _reasons_not_to_start(self, job: KnownJob) -> Iterator[str]:
-        if job.info.task == "once" and job.interrupted_args == job.info.args:
-            yield "it has at_most_once, and was interrupted"
         now = self.clock.now()
         if job.must_not_start:
             yield "it was cancelled"

@@ -5,7 +5,7 @@ nothing. Any part of a sequence is therefore a valid sequence.
 """
 
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import wraps
 from math import inf
 from typing import Any, Concatenate, ParamSpec
@@ -16,13 +16,16 @@ from msgspec.structs import replace
 from relet import Job, State
 from relet.app.tasks.task import Call
 from relet.errors import NotFound, Refused, UsageError
+from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.operations import rerun
+from relet.operations.python import run_and_collect
 from relet.records import JobInfo
 from relet.runtime.clock import MS, SECOND
-from tests.combinations import checks
-from tests.combinations.calls import Spec, options_of, unique_key_of
+from tests.combinations import checks, repeats
+from tests.combinations.calls import ONCE, Spec, options_of, unique_key_of
 from tests.combinations.model import KnownJob, Model, Violation
-from tests.combinations.tasks import EVENT, Tasks
+from tests.combinations.tasks import BREAKER, EVENT, Tasks
 from tests.combinations.worker import OpenRun, SteppedHarness
 
 P = ParamSpec("P")
@@ -159,6 +162,18 @@ class Player:
             else:  # A claim that is lost counts as a start, because the store cannot know better.
                 run.settle()
 
+    @step
+    def start_once(self) -> None:
+        """Run jobs until one with `at_most_once` has started, and leave that one running."""
+        for _ in range(10):
+            self.harness.maintain()
+            for run in self._start_next():
+                if run.outcome.started and run.run.claim.task in ONCE:
+                    self.open_runs.append(run)
+                    return
+                self._settle(run)
+                self.observe()
+
     def _start_next(self) -> list[OpenRun]:
         claims = self.harness.claim()
         if not claims:
@@ -177,6 +192,7 @@ class Player:
                 if reasons[run.job_id]:
                     raise Violation(f"{job.name} has started, although {reasons[run.job_id][0]}")
                 job.has_started = True
+                repeats.note_start(self.model, job)
             if job.info.task == "chunked":
                 checks.check_item(self.model, job.info.args["name"], run.outcome)
         return runs
@@ -185,7 +201,30 @@ class Player:
     def finish(self, position: int = 0) -> None:
         """Store the outcome of one of the running jobs."""
         if self.open_runs:
-            self.open_runs.pop(position % len(self.open_runs)).settle()
+            self._settle(self.open_runs.pop(position % len(self.open_runs)))
+
+    def _settle(self, run: OpenRun) -> None:
+        if run.settle() is SettleAnswer.ACCEPTED:
+            repeats.note_stored_outcome(self.model.jobs[run.job_id], run.outcome)
+
+    @step
+    def stop(self) -> None:
+        """Cut the runs with `at_most_once` short, for their cancellation or else for a deploy."""
+        for run in [run for run in self.open_runs if run.run.claim.task in ONCE]:
+            self.open_runs.remove(run)
+            is_cancelled = self.model.jobs[run.job_id].info.cancel_asked is not None
+            self._settle(run.stopped(Ended.CANCEL if is_cancelled else Ended.RELEASE))
+
+    @step
+    def give_back(self) -> None:
+        for claim in self.harness.claim():
+            self.harness.give_back(claim)
+
+    @step
+    def set_breaker(self, is_open: bool) -> None:
+        breaker = self.app.breakers[BREAKER]
+        (breaker.open if is_open else breaker.close)()
+        self.model.is_breaker_open = is_open
 
     @step
     def work(self, most: int = MAX_RUNS) -> None:
@@ -204,7 +243,7 @@ class Player:
                     checks.check_explanations(self.app, self.model)
                 return
             for run in runs:
-                run.settle()
+                self._settle(run)
                 if run.outcome.ended != "success":
                     self.observe()
         if most == MAX_RUNS:
@@ -213,9 +252,6 @@ class Player:
     @step
     def crash(self) -> None:
         """Lose the worker. Its runs then try to store their outcomes, as those of a frozen worker would."""
-        for job in self.model.unfinished():
-            if job.info.state == "running":
-                job.interrupted_args = job.info.args
         self.harness.lose_worker()
         while self.open_runs:
             run = self.open_runs.pop()
@@ -310,6 +346,7 @@ class Player:
     def retry(self, name: str, dependents: bool = False) -> None:
         self.model.may_restore |= dependents
         self.app.dead.retry(self._job(name).info.id, dependents=dependents)
+        repeats.allow_named(self.model, self._job(name))
         self._note_retries()
 
     def _note_retries(self) -> None:
@@ -365,9 +402,11 @@ class Player:
         return self._job(self.model.name_of(head.id))
 
     @step
-    def retry_line(self, key: str) -> None:
+    def retry_line(self, key: str, by_id: bool = True) -> None:
         head = self._head_of(key)
-        self.app.lines[key].retry(head=head.info.id)
+        self.app.lines[key].retry(head=head.info.id if by_id else None)
+        if by_id:
+            repeats.allow_named(self.model, head)
         head.not_before = -inf
         self._note_retries()
 
@@ -396,10 +435,30 @@ class Player:
         self._note_cancelled(job for job in self.model.unfinished() if job.info.args.get("customer") == customer)
 
     @step
-    def retry_all(self, dependents: bool = False) -> None:
+    def retry_all(self, dependents: bool = False, **query: Any) -> None:
         self.model.may_restore |= dependents
-        self.app.dead.retry_all(dependents=dependents)
+        with self._retrying_by_filter(query):
+            (self.app.jobs if "state" in query else self.app.dead).retry_all(dependents=dependents, **query)
+
+    @contextmanager
+    def _retrying_by_filter(self, query: dict[str, Any]) -> Generator[None]:
+        flows = repeats.flows_with_open_runs(self.model, self.harness.flow_by_child())
+        yield
+        repeats.allow_matching(self.model, query)
         self._note_retries()
+        for flow in flows:
+            if self.app.job(flow.info.id).state is not State.DEAD:
+                raise Violation(f"a filter has retried {flow.name}, whose child job was interrupted")
+
+    @step
+    def again_all(self) -> None:
+        model = self.model
+        model.note_merges(model.unfinished())
+        changes = run_and_collect(self.app, rerun.run_many_again, state="cancelled")
+        model.update(self.harness.list_jobs())
+        for change in changes:
+            if change.done:
+                repeats.note_copy(model.jobs[UUID(change.id)], model.jobs[UUID(change.did.split()[-1])])
 
     @step
     def bulk(self, name: str, verb: Any, **query: Any) -> None:
@@ -408,14 +467,17 @@ class Player:
             model.note_merges(model.unfinished())
         self._limits_before[name] = {job.info.id: (job.expires_at, job.deadline_at) for job in model.known_jobs()}
         model.may_restore |= query.get("dependents", False)
-        action = self.app.bulk.start(verb, due=15, priority="critical", **query)
+        with self._retrying_by_filter(query) if verb == "retry" else nullcontext():
+            action = self.app.bulk.start(verb, due=15, priority="critical", **query)
         model.ids[name], self._bulk_verbs[name] = action.id, verb
         model.effects[f"bulk {verb}"] += bool(action.done)
         changed = [model.jobs[item.id] for item in self.app.bulk.jobs(action.id, limit=500) if item.id in model.jobs]
         if verb == "cancel":
             self._note_cancelled(changed)
-        if verb == "retry":
-            self._note_retries()
+        if verb == "again":
+            model.update(self.harness.list_jobs())
+            for item in self.app.bulk.jobs(action.id, limit=500):
+                repeats.note_copy(model.jobs[item.id], model.jobs[item.job.id])
         for job in changed if verb == "snooze" else ():
             self._note_snooze(job, 15)
 
@@ -442,6 +504,7 @@ class Player:
                 _check_copy(self._source_of_copy(original, job), job.info)
                 job.expires_at = inf if original.has_started else original.expires_at
                 job.deadline_at = original.deadline_at
+                repeats.note_copy(original, job)
                 self.model.note_merges([job])
             case "again":
                 self._note_cancelled([job])

@@ -20,6 +20,8 @@ def recover(play: Player) -> None:
     model.is_recovering = True
     while play.open_runs:
         play.finish()
+    if model.is_breaker_open:
+        play.set_breaker(is_open=False)
     for queue in QUEUES:
         play.app.queues[queue].resume()
         model.pauses.pop(("queue", queue), None)

@@ -58,6 +58,7 @@ class Stage:
             bed, clock = self._empty_store()
             stack.callback(bed.close)
             model = self._tasks.model = Model(clock)
+            self._tasks.app.breakers._calls.clear()  # The cached states belong to the last store with this URL.
             harness = stack.enter_context(SteppedHarness(self._tasks.app, bed, clock))
             player = Player(model, self._tasks, harness, lambda: _own_transaction(bed, self._tasks))
             yield player
@@ -76,12 +77,16 @@ class Stage:
         assert isinstance(bed, SqliteBed)
         return bed, bed.clock
 
-    def run(self, seed: int) -> None:
-        """Run the sequence with this seed. Raises Violation with the shortest sequence that fails in the same way."""
+    def run(self, seed: int, *, interrupts: bool = False) -> None:
+        """Run the sequence with this seed. Raises Violation with the shortest sequence that fails in the same way.
+
+        With `interrupts`, most jobs have `at_most_once`, and many runs are cut short.
+        """
         steps: list[Step] = []
+        length = 2 * LENGTH if interrupts else LENGTH
         try:
             with self.player() as play:
-                _play_random_steps(play, StepSource(Random(seed), play.model), steps)
+                _play_random_steps(play, StepSource(Random(seed), play.model, interrupts=interrupts), steps, length)
         except Exception as error:
             shortest = self._shorten(steps, _kind_of(error))
             trace = "\n    ".join(map(str, shortest))
@@ -121,8 +126,8 @@ def _play(play: Player, step: Step) -> None:
     getattr(play, step.name)(*step.args, **step.kwargs)
 
 
-def _play_random_steps(play: Player, source: StepSource, played: list[Step]) -> None:
-    for _ in range(LENGTH):
+def _play_random_steps(play: Player, source: StepSource, played: list[Step], length: int) -> None:
+    for _ in range(length):
         played.append(source.draw())
         _play(play, played[-1])
 

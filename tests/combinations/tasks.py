@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from relet import App, Context, Flow, Limit, Reject, Retry, Snooze
+from relet import App, Breaker, Context, Flow, Limit, Reject, Retry, Snooze
 from relet.app.tasks.task import Call
 from relet.errors import NotFound
 from relet.runtime.clock import SECOND
@@ -14,6 +14,7 @@ SLOTS = Limit("slots", concurrency=1, per="{customer}")
 RATE = Limit("rate", rate="2/10s")
 RETRY = Retry(2, "fixed", first=2)
 EVENT = "go"
+BREAKER = "bank"
 
 
 class Tasks:
@@ -45,7 +46,17 @@ class Tasks:
             ("limited_flow", flow, [SLOTS]),
         ):
             app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
-        app.task(name="once", retry=RETRY, at_most_once=True)(job)
+
+        breaker = app.breaker(BREAKER, Breaker())
+
+        def guarded(ctx: Context, name: str, customer: str) -> str:
+            if self.model.is_breaker_open:  # A closed one would count failures in a thread, at no fixed moment.
+                with breaker:
+                    self.model.report(f"{name} has passed an open breaker")
+            return self._run_job(ctx, name)
+
+        app.task(name="once", retry=RETRY, at_most_once=True)(guarded)
+        app.task(name="limited_once", retry=RETRY, at_most_once=True, limits=[SLOTS])(guarded)
 
         def chunk(name: list[str]) -> list[str | Exception]:
             return self._run_chunk(name)
@@ -106,7 +117,7 @@ class Tasks:
             case []:
                 pass
             case [child]:
-                flow.run(self.call_of(child))
+                flow.run(self.call_of(child), undo=self._reverse if child.get("task") == "limited_once" else None)
             case children:
                 flow.run_all({child["name"]: self.call_of(child) for child in children})
         if spec.get("does") == "sleep":

@@ -3,6 +3,7 @@
 import pytest
 
 from relet.errors import Refused, UniqueConflict
+from relet.job.job import CRITICAL
 from tests.combinations.calls import call
 from tests.combinations.sequences import Stage
 
@@ -327,3 +328,15 @@ def test_retry_is_refused_if_a_restored_job_would_queue_behind_its_own_descendan
         play.retry("head", dependents=True)
 
         assert "would wait for a job that waits for it" in str(play.refusal)
+
+
+def test_interrupted_job_that_passes_its_deadline_behind_a_limit_ends_as_interrupted(stage: Stage):
+    with stage.player() as play:
+        play.enqueue(call("pay", task="once", deadline=3))
+        play.start()
+        play.crash()
+        play.prioritize("pay")
+        play.advance(4)
+        play.harness.end_late_jobs("default", CRITICAL)
+
+        assert [letter.reason for letter in play.app.dead.list()] == ["interrupted"]

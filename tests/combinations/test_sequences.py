@@ -7,7 +7,7 @@ import pytest
 from relet.app.tasks.options import CallOptions, TaskOptions
 from relet.operations.bulk_changes import BulkKindName
 from tests.combinations.calls import OPTIONS, TASKS
-from tests.combinations.generate import ALWAYS, BULK_VERBS, SOMETIMES
+from tests.combinations.generate import ALWAYS, BULK_VERBS, INTERRUPTING, SOMETIMES
 from tests.combinations.player import STEPS
 from tests.combinations.sequences import Stage
 from tests.support.tiers import SCALE
@@ -33,7 +33,7 @@ def test_sequence_generator_covers_every_task_and_enqueue_option():
 
 
 def test_random_test_scenarios_can_include_every_kind_of_action():
-    assert {*ALWAYS, *SOMETIMES} == set(STEPS)
+    assert {*ALWAYS, *SOMETIMES, *INTERRUPTING} == set(STEPS)
     assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
 
 
@@ -50,6 +50,14 @@ def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: S
 def test_random_operation_sequences_break_no_invariant_on_postgres(postgres_stage: Stage):
     for seed in range(3):
         postgres_stage.run(seed)
+
+
+@pytest.mark.slow
+def test_interrupted_jobs_begin_again_only_on_request(sqlite_stage: Stage):
+    for seed in range(20):
+        sqlite_stage.run(seed, interrupts=True)
+
+    assert {*INTERRUPTING, "repeat on request"} - (+sqlite_stage.effects).keys() == set()
 
 
 @pytest.mark.repeats("first")

@@ -7,15 +7,19 @@ from uuid import UUID
 from relet import App
 from relet.clock import ManualClock
 from relet.job.job import Claim
-from relet.job.outcome import Outcome
-from relet.job.settlement import SettleAnswer
+from relet.job.outcome import Ended, Outcome
+from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.maintain.tasks import BATCH
 from relet.records import JobInfo
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, Rng
 from relet.store.port.page import FIRST_ID
 from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.values import Backlog, JobUpdates
 from relet.testing.harness import Harness
 from relet.testing.manual_worker import ManualWorker
+from relet.work.claiming.breakers import BLOCKED_BY_BREAKER
+from relet.work.registry import start_limits_of
+from relet.work.runs.context_backend import RunStop
 from relet.work.runs.run import Run
 from tests.combinations.model import Violation
 from tests.store.beds import Bed
@@ -34,6 +38,11 @@ class OpenRun(NamedTuple):
 
     def settle(self) -> SettleAnswer:
         return self.worker.settle(self.run, self.outcome)
+
+    def stopped(self, ended: Ended) -> "OpenRun":
+        """Return the run as it would be if its worker had stopped it just before its end."""
+        self.run.stop = RunStop(ended, "stopped")
+        return self._replace(outcome=self.run.returned(None))
 
 
 class SteppedHarness(Harness):
@@ -70,6 +79,28 @@ class SteppedHarness(Harness):
 
     def run(self, claims: Sequence[Claim]) -> list[OpenRun]:
         return [OpenRun(self._worker, *ended) for ended in self._worker.run_all(claims)]
+
+    def give_back(self, claim: Claim) -> None:
+        """Return a claim unstarted, as a real worker does when the breaker of its task or queue has opened."""
+        decided = settle(claim, BLOCKED_BY_BREAKER, Policy(), Rng(0))
+        self._store.turn(self._worker.session_id, (decided,), JobUpdates(), None)
+
+    def end_late_jobs(self, queue: str, priority: int) -> None:
+        """End a lane's late jobs without claiming them, as a worker does behind a limit."""
+        tasks = {name: start_limits_of(task) for name, task in self.app.tasks.items()}
+        self._store.end_late_jobs(
+            self._worker.session_id, Backlog(queue=queue, rank=-priority), tasks, BATCH, overtake=False
+        )
+
+    def flow_by_child(self) -> dict[UUID, UUID]:
+        """Return the flow of each child job that a step of the flow's current round awaits."""
+        insights = self._store.insights
+        return {
+            UUID(bytes=row.child_id): UUID(bytes=flow.job_id)
+            for flow in insights.flows_by_id([row.id for row in self._records])
+            for row in insights.steps(flow.job_id)
+            if row.child_id and row.round == flow.round and not flow.undoes
+        }
 
     def next_due(self) -> int | None:
         return self._next_due()
