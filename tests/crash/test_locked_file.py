@@ -83,7 +83,7 @@ def test_job_that_hangs_with_the_lock_is_named_and_a_kill_frees_the_file(
     assert named["job"] == str(job.id)
     assert "in _hang_with_lock" in named["stack"]
     assert [int(event["pid"]) for event in worker.events_named("store.locked")] == [worker.pid]
-    assert "It is running" in str(tasks.app.why(job.id))
+    assert "is alive but cannot write" in str(tasks.app.why(job.id))
     problems = find_problems(read_snapshot(harness.store))
     assert [problem.kind for problem in problems] == ["worker_hung"]
 

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
-from threading import Event
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -62,8 +61,11 @@ class Adapter(ABC):
         """Note that the worker hands this job to a child process. This must not raise."""
 
     @abstractmethod
-    def await_child(self, claim: Claim, is_set_up: Event) -> None:
-        """Block until a new child process is set up. It gets this job only afterwards, so the task has not begun."""
+    def await_child(self, claim: Claim, set_up: Callable[[], None], is_stopped: Callable[[], bool]) -> None:
+        """Call `set_up`, which blocks until a new child process is set up.
+
+        The child gets this job only after this method has returned, and never once `is_stopped` returns True.
+        """
 
     @abstractmethod
     def survives_shutdown(self, claim: Claim) -> bool:
