@@ -179,7 +179,7 @@ def test_values_of_a_filter(app: App, t):
         raise KeyError("mail")
 
     for n in range(3):
-        mail.enqueue(n)
+        mail.options(tags={"a": "b"} if n else {}).enqueue(n)
         t.run_until_idle()
         t.advance("1h")
 

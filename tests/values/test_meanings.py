@@ -10,8 +10,12 @@ from msgspec import structs
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Limit, Retry, RetryLater, Snooze
+from relet.errors import UsageError
 from relet.formats.moment import unix_time
 from relet.job.requirements import offers
+from relet.operations import dead
+from relet.operations.jobs import cancel_many
+from relet.operations.python import run_operation
 from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.testing import Harness
 from tests.values.plausible import SOON, member
@@ -152,3 +156,9 @@ def test_dashboard_stays_closed_if_its_flag_is_the_text_false(app: App, t: Harne
             return client.get("/api/v1/queues").status_code
 
     assert [status("false"), status("true")] == [401, 200]
+
+
+def test_request_with_an_empty_list_is_refused(app: App, t: Harness):
+    for operation, name in ((dead.delete_many, "causes"), (cancel_many, "tags")):
+        with pytest.raises(UsageError, match=f"{name} is empty"):
+            run_operation(app, operation, queue="default", **{name: []})

@@ -93,6 +93,7 @@ GUESSES: dict[str, Callable[[App], object]] = {
     "tx=…": lambda app: app.task(ship).options(session=object()),
     r"options\(tx=…\)": lambda app: app.task(name="a")(lambda: None).enqueue(connection=object()),
     "app.enqueue_many": lambda app: app.task(ship).enqueue_many,
+    "Jobs has no 'get'": lambda app: app.jobs.get,
     "ship.aenqueue": lambda app: app.task(ship).enqueue_async,
     r"app.job\(id\)": lambda app: app.get_job,
 }

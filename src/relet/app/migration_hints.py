@@ -192,3 +192,9 @@ class JobAdvice(_AdviceBase, table=_JOB_ADVICE):
     """
 
     __slots__ = ()
+
+
+class JobsAdvice(_AdviceBase, table={"get aget fetch": "app.job(id)"}):
+    """Makes `app.jobs.get` raise an error that shows how to get a job by its id."""
+
+    __slots__ = ()

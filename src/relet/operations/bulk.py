@@ -60,7 +60,9 @@ def require_selection(params: Input, query: type[Input]) -> None:
     "everything".
     """
     conditions = query.__struct_fields__
-    if empty_filters := [name for name in ("ids", *conditions) if getattr(params, name) == ""]:
+    empty_filters = [name for name in ("ids", *conditions) if getattr(params, name) == ""]
+    empty_filters += [name for name in conditions if name != "args" and getattr(params, name) == []]
+    if empty_filters:
         raise UsageError(
             f"{empty_filters[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a "
             "value."

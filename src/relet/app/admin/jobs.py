@@ -10,11 +10,13 @@ from uuid import UUID
 
 from relet.app.admin.base import PAGE, AdminNamespace, reject_empty_filters, task_name_of
 from relet.app.handles import Job
+from relet.app.migration_hints import JobsAdvice
 from relet.app.tasks.options import check_option_names
 from relet.app.tasks.task import AnyTask
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.duration import Duration
 from relet.formats.ids import as_uuid
+from relet.formats.option_values import as_text
 from relet.formats.textsafe import storable
 from relet.job.job import Priority
 from relet.job.state import State
@@ -88,7 +90,7 @@ class JobConditions(TypedDict, total=False):
     """A search as in the dashboard, such as "acme timeout -queue:mail"."""
 
 
-class Jobs(AdminNamespace):
+class Jobs(AdminNamespace, JobsAdvice):
     """Use `app.jobs` to find and change jobs, by id or by filter."""
 
     def list(
@@ -364,7 +366,7 @@ def filter_arguments(query: JobConditions) -> dict[str, Any]:
     if isinstance(customer := query.get("customer"), int):
         arguments["customer"] = str(customer)
     if (tags := query.get("tags")) is not None:
-        arguments["tags"] = [f"{name}={value}" for name, value in tags.items()]
+        arguments["tags"] = [f"{as_text(name)}={as_text(value)}" for name, value in tags.items()]
     return arguments | {
         "task": task_name_of(query.get("task")),
         "state": None if state is None else _parse_state(state),
