@@ -162,3 +162,4 @@ def test_request_with_an_empty_list_is_refused(app: App, t: Harness):
     for operation, name in ((dead.delete_many, "causes"), (cancel_many, "tags")):
         with pytest.raises(UsageError, match=f"{name} is empty"):
             run_operation(app, operation, queue="default", **{name: []})
+        assert run_operation(app, operation, ids=[app.enqueue_by_name("mail", {}).id], **{name: []}).matched == 1

@@ -61,14 +61,15 @@ def require_selection(params: Input, query: type[Input]) -> None:
     """
     conditions = query.__struct_fields__
     empty_filters = [name for name in ("ids", *conditions) if getattr(params, name) == ""]
-    empty_filters += [name for name in conditions if name != "args" and getattr(params, name) == []]
+    ids = getattr(params, "ids", None)
+    if ids is None:  # Beside ids, an empty list widens nothing, and generated clients send one.
+        empty_filters += [name for name in conditions if name != "args" and getattr(params, name) == []]
     if empty_filters:
         raise UsageError(
             f"{empty_filters[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a "
             "value."
         )
     filters = [name for name in (*conditions, "all") if getattr(params, name) not in (None, False, "any", [])]
-    ids = getattr(params, "ids", None)
     if ids is not None and filters not in ([], ["resolved"]):
         raise UsageError(
             f"Both ids and {filters[0]} were given, so nothing was done. Select by ids or by filters, not both."
