@@ -1,6 +1,8 @@
 """Test adding and managing schedules at run time."""
 
+import sqlite3
 from collections.abc import Callable
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -12,6 +14,7 @@ from relet.app.admin.routines import ScheduleHandle
 from relet.errors import DefinitionError, NotFound, PayloadError, Refused, UsageError
 from relet.testing import Harness, relet_test
 from tests.app.work import work_off
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -239,3 +242,15 @@ def test_time_limits_of_a_run_count_from_the_end_of_its_jitter(app: App, limit: 
         t.run_until_idle()
         too_late = "cancelled" if limit == "expires" else "dead"
         assert [job.state for job in app.jobs.list()] == ["succeeded" if late_s < 60 else too_late]
+
+
+def test_name_of_a_routine_is_refused_in_the_callers_own_sqlite_transaction(tmp_path) -> None:
+    """The check reads the live workers, on a connection that lacks Relet's SQL functions."""
+    file = tmp_path / "jobs.db"
+    with App(f"sqlite:///{file}") as app, closing(sqlite3.connect(file)) as db:
+        fetch = app.routine(name="fetch")(lambda: None)
+        with app.worker():
+            until(app.routines.list)
+        db.execute("begin immediate")
+        with pytest.raises(Refused, match="its name is taken"):
+            app.schedules.upsert("fetch", fetch.call(), every="1h", tx=db)

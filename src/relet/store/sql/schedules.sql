@@ -293,7 +293,7 @@ order by f.schedule, f.job_id;
 -- name: deployed_code
 -- Return one row for each group of live workers that are alike, with the name of one of them.
 select min(s.worker), s.queues, s.tasks, s.routines, s.verb from relet.session s
-where relet.has_lease(s)
+where s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock()
 group by s.queues, s.tasks, s.routines, s.verb;
 
 -- name: firing_before_change
