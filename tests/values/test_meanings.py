@@ -13,7 +13,6 @@ from relet import App, Context, Flow, Limit, Retry, RetryLater, Snooze
 from relet.errors import UsageError
 from relet.formats.moment import unix_time
 from relet.job.requirements import offers
-from relet.operations import dead
 from relet.operations.jobs import cancel_many
 from relet.operations.python import run_operation
 from relet.runtime.clock import HOUR, MINUTE, SECOND
@@ -159,7 +158,6 @@ def test_dashboard_stays_closed_if_its_flag_is_the_text_false(app: App, t: Harne
 
 
 def test_request_with_an_empty_list_is_refused(app: App, t: Harness):
-    for operation, name in ((dead.delete_many, "causes"), (cancel_many, "tags")):
-        with pytest.raises(UsageError, match=f"{name} is empty"):
-            run_operation(app, operation, queue="default", **{name: []})
-        assert run_operation(app, operation, ids=[app.enqueue_by_name("mail", {}).id], **{name: []}).matched == 1
+    with pytest.raises(UsageError, match="tags is empty"):
+        run_operation(app, cancel_many, queue="default", tags=[])
+    assert run_operation(app, cancel_many, ids=[app.enqueue_by_name("mail", {}).id], tags=[]).matched == 1

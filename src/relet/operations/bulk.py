@@ -62,8 +62,9 @@ def require_selection(params: Input, query: type[Input]) -> None:
     conditions = query.__struct_fields__
     empty_filters = [name for name in ("ids", *conditions) if getattr(params, name) == ""]
     ids = getattr(params, "ids", None)
-    if ids is None:  # Beside ids, an empty list widens nothing, and generated clients send one.
-        empty_filters += [name for name in conditions if name != "args" and getattr(params, name) == []]
+    # Other empty lists are accepted: `ids` and `causes` then select nothing, and `args` may mean any arguments.
+    if ids is None and getattr(params, "tags", None) == []:
+        empty_filters.append("tags")
     if empty_filters:
         raise UsageError(
             f"{empty_filters[0]} is empty, which would select everything, so nothing was done. Omit it, or give it a "
