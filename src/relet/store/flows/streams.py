@@ -10,7 +10,7 @@ from relet.job.state import State
 from relet.job.stream import Reset
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx
-from relet.store.jobs.interruptions import read_histories
+from relet.store.flows.interruptions import read_histories
 from relet.store.port.streams import OUTLINE_LEVEL, STREAM_PAGE, StampedProgress, StreamNews, StreamPosition, StreamRow
 from relet.store.port.values import LogLine
 

@@ -11,7 +11,7 @@ from relet.job.at_most_once import RunHistory
 from relet.rules.monitoring.cause import cause_key
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Tx
-from relet.store.jobs.interruptions import find_interrupted, read_histories
+from relet.store.flows.interruptions import find_interrupted, read_histories
 from relet.store.jobs.reorder import job_params
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, like_pattern, mention_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadPosition, DeadRow

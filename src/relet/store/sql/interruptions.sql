@@ -1,4 +1,4 @@
--- Find the jobs whose last run was cut short. See `jobs/interruptions.py`.
+-- Find the jobs whose last run was cut short. See `flows/interruptions.py`.
 
 -- name: interruption_history
 -- tags: bulk
