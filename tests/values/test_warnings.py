@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from relet import App, Breaker, Flow, Retry
+from relet import App, Breaker, Flow, Limit, Retry
 from relet.errors import PayloadError
 from relet.testing import Harness
 from tests.values.plausible import SOON
@@ -29,6 +29,8 @@ DOUBTFUL: dict[str, Callable[[App], object]] = {
     "f'{order}'": lambda app: app.task(ship).options(idempotency_key="private:{order}"),
     "retry=3": lambda app: app.task(retry=True, at_most_once=True)(ship),
     "cap='8h'": lambda app: app.task(retry=Retry(first="1h"))(ship),
+    "outage=10": lambda app: app.task(retry=Retry(outage=True))(ship),
+    "per='{order}'": lambda app: app.task(limits=[Limit("api", rate="5/s", per="minute")])(ship),
     "max=4": lambda app: app.task(retry=Retry(backoff=[1, 5, 30]))(ship),
     "only=(OSError": lambda app: app.breaker("stripe", Breaker(only="OSError")),
     "breaker=True is ignored": lambda app: app.queue("mail", breaker=True),
@@ -67,6 +69,8 @@ def test_intended_values_are_not_logged(app: App, t: Harness, caplog):
     app.task(retry=Retry(backoff=[1, 5, 30]), max_attempts=4)(arrive).enqueue(eta=5)
     for retry in (Retry(2, first="1h"), Retry(first="1h", backoff="fixed"), Retry(first="1h", cap="1d")):
         app.task(retry=retry, breaker=Breaker(cool=0.5))(arrive)
+    app.task(retry=Retry(4, backoff=[1, 5, 30]), max_attempts=1)(arrive)
+    app.task(retry=True, at_most_once=True, max_attempts=3)(arrive)
     app.queues["mail"].pause("503")
     app.queues["mail"].pause("10m", until="10m")
 

@@ -19,6 +19,7 @@ from relet.logs import get_logger
 from relet.rules.limits.breaker import Breaker
 
 _KEY_OPTIONS = ("unique", "order", "fair_by")
+_MISTAKEN_KEYS = ("args", "second", "minute", "hour", "day")
 _START_OPTIONS = {"countdown": "delay", "eta": "at"}
 """Celery's names for a job's start time, and Relet's."""
 
@@ -68,7 +69,7 @@ class OptionWarnings:
         retry = given.get("retry")
         if isinstance(retry, Retry):
             self.check_retry(task, retry, given.get("max_attempts"))
-        elif retry is True and given.get("at_most_once"):
+        elif retry is True and given.get("at_most_once") and given.get("max_attempts") is None:
             self.log(task, "retry", "retry=True allows only one attempt with at_most_once. To retry, write retry=3.")
         self.check_breaker(task, given.get("breaker"))
 
@@ -91,7 +92,7 @@ class OptionWarnings:
         self._check_fields(subject, Retry, retry)
         attempts = max_attempts or max(retry.max, retry.outage)
         first_us, _, listed = retry._waits
-        if len(listed) >= attempts:
+        if len(listed) >= attempts and max_attempts != 1:  # That turns the retries off on purpose.
             option = "max_attempts" if max_attempts else "max"
             problem = f"Retry(backoff=[…]) lists more waits than {option}={attempts} can use"
             self.log(subject, "backoff", f"{problem}. To use them all, write {option}={len(listed) + 1}.")
@@ -160,7 +161,7 @@ class OptionWarnings:
         self, task: str, option: str, key: str, parameters: Collection[str], names: Iterable[str]
     ) -> None:
         field = next((name for name in names if name in parameters), None)
-        if field is None and key != "args" and not is_duration_text(key):
+        if field is None and key not in _MISTAKEN_KEYS and not is_duration_text(key):
             return
         # The key itself is left out, because a call's key may contain personal data.
         problem = f"the text of {option}= is a constant, so all of these jobs share one key"
