@@ -19,7 +19,7 @@ from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.workers import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
-from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_undo
+from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_kept_child, advice_for_undo
 from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.waits import closed_breakers
 from relet.store.port.rows import JobRow
@@ -40,7 +40,9 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     advice = WorkerAdvice(call.store.insights, call.loaded_tasks)
     situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
     if row.state is State.DEAD:
-        situation = replace(situation, dead_advice=_advice_after_interruption(call.store.insights, row))
+        insights = call.store.insights
+        dead_advice = _advice_after_interruption(insights, row) or _advice_after_undo(insights, row.id)
+        situation = replace(situation, dead_advice=dead_advice)
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))
 
 
@@ -60,6 +62,17 @@ def _advice_after_interruption(insights: Insights, row: JobRow) -> str:
     if not is_given_up and parent.state is State.SUCCEEDED:
         return ""
     return advice_for_child(id_text(row.id), id_text(parent.job_id), is_given_up=is_given_up)
+
+
+def _advice_after_undo(insights: Insights, job_id: bytes) -> str:
+    """Return the advice for an undone flow whose child with `at_most_once` has succeeded for good, or else ""."""
+    flow = insights.flow(job_id)
+    if flow is None or not flow.released:
+        return ""
+    kept = [row for row in insights.steps(job_id) if row.round == flow.round and row.has_succeeded and not row.undo]
+    histories = insights.run_histories([row.child_id for row in kept if row.child_id])
+    child_id = next((child_id for child_id, history in histories.items() if history.options.at_most_once), None)
+    return "" if child_id is None else advice_for_kept_child(id_text(job_id), id_text(child_id))
 
 
 def _explain_job(insights: Insights, job: JobSituation) -> list[str]:

@@ -1,4 +1,4 @@
-"""Build the advice of `relet why` for an interrupted child job with `at_most_once`, its flow and its undo job."""
+"""Build the advice of `relet why` where a retry would repeat a flow's child job with `at_most_once`."""
 
 from __future__ import annotations
 
@@ -22,6 +22,14 @@ def advice_for_flow(child_id: str, *, is_undone: bool) -> str:
     return (
         f"A retry {retry} do the work of job {child_id} again, which has at_most_once and was cut short. Check that "
         f"job first: relet why {child_id}"
+    )
+
+
+def advice_for_kept_child(job_id: str, child_id: str) -> str:
+    """Return what to do about an undone flow whose child job has succeeded, and has no undo task."""
+    return (
+        f"A retry starts from the beginning, and would do the work of job {child_id} again, which has at_most_once and "
+        f"was not undone. Reverse that work by hand before you retry: relet dead retry {job_id}"
     )
 
 

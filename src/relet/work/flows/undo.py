@@ -68,6 +68,7 @@ class Undo:
         self._flow = flow
         self._app = flow.step_factory.app
         self._failed: list[StepRow] = []
+        self._advice = "Retry this job to try these again."
         self._generations: dict[StepKey, int] = {}
 
     async def run(self) -> None:
@@ -86,9 +87,7 @@ class Undo:
                 not_undone.append(f"{row.label} ({error})")
         await self._keep_keys_for_descendants()
         if not_undone := not_undone + [f"{row.key} ({row.name}: {row.error})" for row in self._failed]:
-            error = Reject(
-                f"Not undone: {'; '.join(not_undone)}. All other steps were undone. Retry this job to try these again."
-            )
+            error = Reject(f"Not undone: {'; '.join(not_undone)}. All other steps were undone. {self._advice}")
             self._flow.failures.append((error, self._failed))
             raise error
 
@@ -229,6 +228,7 @@ class Undo:
                 "Undo it by hand, because a retry would run it again"
             )
             self._failed.append(replace(ended, error=error))
+            self._advice = "Undo these by hand, and then resolve this job."
             return None
         # The step may have had its side effect, but it saved no result, and undoing it requires one.
         # Run the step again to get that result.
