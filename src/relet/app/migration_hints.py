@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from inspect import Parameter, Signature
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 MAX_WAIT_WITHOUT_DEBOUNCE = (
     "max_wait here only limits how long debounce='…' postpones a job, and debounce is not set. To get an alert when "
@@ -194,7 +194,17 @@ class JobAdvice(_AdviceBase, table=_JOB_ADVICE):
     __slots__ = ()
 
 
-class JobsAdvice(_AdviceBase, table={"get aget fetch": "app.job(id)"}):
-    """Makes `app.jobs.get` raise an error that shows how to get a job by its id."""
+class JobsAdvice:
+    """Makes `app.jobs.get` raise an error that shows how to get a job by its id.
+
+    Speed does not matter here, so it uses `__getattr__`. Unlike `_Missing`, that adds no name to `dir` of the class.
+    """
 
     __slots__ = ()
+
+    if not TYPE_CHECKING:  # Type checkers must still report an unknown name.
+
+        def __getattr__(self, name: str) -> object:
+            if name in ("get", "aget", "fetch"):
+                raise AttributeError(f"Jobs has no {name!r}. In Relet, write app.job(id)", name="")
+            return object.__getattribute__(self, name)
