@@ -23,6 +23,26 @@ def plain():
 @app.task
 async def awaiting():
     await asyncio.sleep(0.001)
+
+@app.task
+async def blocking():
+    time.sleep(600)
+"""
+
+BLOCKED_LOOP = """
+from tasks import app, awaiting, blocking, plain
+from relet.work import loop_watch
+import logging
+logging.basicConfig()
+loop_watch.BLOCKED_US = 100_000
+blocking.enqueue()
+waiting = awaiting.enqueue()
+worker = app.worker(slots=2)
+worker.start()
+plain.enqueue().result("45s")
+print("the waiting job is", waiting.state)
+worker.stop()
+worker.wait()
 """
 
 CONTENDING_GREENLETS = """
@@ -73,6 +93,13 @@ def test_worker_started_through_gevent_monkey_runs_sync_and_async_tasks(tmp_path
     output = python(tmp_path, "-m", "gevent.monkey", "--module", "relet", "worker", "-A", "tasks", "--burst")
     assert "tasks.plain succeeded" in output
     assert "tasks.awaiting succeeded" in output
+
+
+@pytest.mark.slow
+def test_blocked_event_loop_under_gevent_names_its_job_and_frees_the_other_slots(tmp_path: Path) -> None:
+    output = python(tmp_path, "-c", BLOCKED_LOOP)
+    assert "of tasks.blocking has blocked the event loop" in output
+    assert "the waiting job is ready" in output
 
 
 @pytest.mark.slow

@@ -2,12 +2,14 @@
 
 import asyncio
 import inspect
+from contextvars import Context
 
 import pytest
 
 from relet import App, AsyncFlow
 from relet.errors import ReletError
 from relet.introspection.asyncio import (
+    context_of,
     is_called_by_a_wait,
     is_first_frame,
     is_runnable,
@@ -120,3 +122,14 @@ def test_async_flow_fails_before_it_starts_if_asyncio_has_changed(monkeypatch):
 
     assert "Async flows cannot run safely" in letter.error
     assert started == []
+
+
+@pytest.mark.parametrize("task_class", [asyncio.Task, asyncio.tasks._PyTask])
+def test_context_of_a_task_is_found(run, task_class):
+    async def check():
+        context = Context()
+        task = task_class(asyncio.sleep(0), context=context)
+        assert context_of(task) is context
+        await task
+
+    run(check())

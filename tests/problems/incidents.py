@@ -19,6 +19,7 @@ from relet.operations.tokens import hash_of, make_token
 from relet.operations.visitor import Role
 from relet.records.status import ProblemInfo
 from relet.rules.limits.breaker import BreakerRule
+from relet.rules.monitoring.blocked_loop import BlockedLoop, Culprit
 from relet.rules.monitoring.health import HealthTally, Rules
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.rules.schedules.recurrence import Recurrence
@@ -35,6 +36,7 @@ from tests.docs.pages import ROOT
 from tests.store.beds import Bed, SqliteBed
 
 LEASE_US = 100 * DAY
+LINE = "shop.py, line 8, in work"
 
 
 class Shop:
@@ -166,6 +168,20 @@ def worker_hangs(shop: Shop) -> Repair:
     session = shop.start_worker("hung", lease_us=MINUTE)
     shop.store.renew(session, MINUTE, SessionStats(turned_at=shop.store.now() - HOUR))
     return lambda: shop.stop_worker(session)
+
+
+def report_block(shop: Shop, since_at: int, job_id: bytes = b"") -> BlockedLoop:
+    """Report that `LINE` blocks the event loop of the shop's worker, on which the tasks `work` and `export` run."""
+    culprit = Culprit(job_id, "work", "shop.py", 8, "work")
+    loop = BlockedLoop(shop.worker.session_id, "test", culprit, frozenset({"work", "export"}), since_at)
+    shop.store.report_blocked_loop(loop)
+    return loop
+
+
+@causes(Kind.WORKER_HUNG)
+def event_loop_is_blocked(shop: Shop) -> Repair:
+    loop = report_block(shop, shop.store.now() - 2 * MINUTE)
+    return lambda: shop.store.withdraw_blocked_loop(loop)
 
 
 @causes(Kind.RESULTS_REFUSED)

@@ -36,6 +36,7 @@ OBSTACLES = {
     "needs": incidents.gpu_is_missing,
     "workers": incidents.last_worker_stops,
     "lease": incidents.lease_lapses,
+    "blocked_loops": incidents.event_loop_is_blocked,
     "cancel_asked": incidents.job_runs_for_hours,
     "paused": incidents.queue_is_paused,
     "closed": incidents.queue_is_full,

@@ -23,7 +23,7 @@ from relet.runtime.events import silent
 from relet.store.open import open_store
 from relet.testing import relet_test
 from relet.web.site import make_site
-from tests.problems import held_jobs, incidents, ordinary_week, situations, stated_waits
+from tests.problems import blocked_loops, held_jobs, incidents, ordinary_week, situations, stated_waits
 from tests.problems.services import ROUTING_KEY, bodies
 from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
 from tests.store.beds import Bed
@@ -33,8 +33,9 @@ from tests.support.receiver import Receiver, status
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL
 SITUATIONS |= stated_waits.HARMLESS | stated_waits.HARMFUL | held_jobs.HARMLESS | held_jobs.HARMFUL
+SITUATIONS |= blocked_loops.HARMLESS | blocked_loops.HARMFUL
 POSTGRES_SITUATIONS = (*HARMLESS, *HARMFUL, *ordinary_week.ALSO_ON_POSTGRES, *stated_waits.ALSO_ON_POSTGRES)
-POSTGRES_SITUATIONS += held_jobs.ALSO_ON_POSTGRES
+POSTGRES_SITUATIONS += (*held_jobs.ALSO_ON_POSTGRES, *blocked_loops.HARMFUL)
 
 
 @pytest.fixture
@@ -88,6 +89,7 @@ def test_harmless_situation_pages_nobody_and_harmful_one_alerts_and_recovers_onc
         "most codes expire",
         "a forgotten routine",
         "a routine hangs",
+        "a call blocks the loop",
         "a routine keeps snoozing",
         "jobs keep retrying later",
         *held_jobs.FORGOTTEN,

@@ -57,10 +57,35 @@ class SimulatedExecutor:
     def __init__(self, node: "Node", *, solo: bool) -> None:
         self._node = node
         self._solo = solo
+        self._waiting: list[Run] | None = None
+        """The runs that wait for a blocked event loop, or None if it is not blocked."""
+
+    def block(self, us: int) -> None:
+        """Start no run for this long. Halfway through, skip the task and return its runs, as `LoopWatch` does."""
+        node = self._node
+        if self._waiting is not None:
+            return
+        self._waiting = waiting = []
+
+        def give_back() -> None:
+            while waiting:
+                node.checker.note(f"{node.process.name} returns a job from its blocked loop")
+                node.runner.end(waiting.pop(), Outcome(Ended.RELEASE, started=False))
+
+        def resume() -> None:
+            self._waiting = None
+            node.dispatcher.skip_tasks((), lambda: None)
+            self._start_now([run for run in waiting if run.key in node.runner.runs])
+            waiting.clear()
+
+        node.world.after(us // 2, lambda: node.dispatcher.skip_tasks({TASK}, give_back), node.process)
+        node.world.after(us, resume, node.process)
 
     def start(self, runs: Sequence[Run]) -> None:
         node = self._node
-        if node.start_delay_us:
+        if self._waiting is not None:
+            self._waiting += runs
+        elif node.start_delay_us:
             node.world.after(node.start_delay_us, lambda: self._start_now(runs), node.process)
         else:
             self._start_now(runs)

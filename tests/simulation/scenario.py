@@ -330,6 +330,9 @@ class Scenario:
         self.world.set_clock(us)
         self.checker.note(f"the clock is set by {us / 1e6:+.1f} s")
 
+    def _block_loop(self, own: Random) -> None:
+        own.choice(list(self.nodes.values())).runner.executors.loop.block(own.randint(SECOND, 2 * LEASE_US))
+
     def _kill(self) -> None:
         self._some_node().die("killed")
 
@@ -362,6 +365,10 @@ class Scenario:
             world.at(0, partial(self._keys, Random(f"keys {self._seed}")))
         if self._rules:
             self._circuits(Random(f"calls {self._seed}"))
+        if self._seed % 11 >= 8:
+            own = Random(f"loops {self._seed}")
+            for _ in range(own.randint(2, 4)):
+                world.at(own.randint(0, STORM_US), partial(self._block_loop, own))
         world.at(STORM_US, self._calm)
 
     def _calm(self) -> None:

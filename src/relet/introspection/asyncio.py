@@ -1,14 +1,16 @@
-"""See what asyncio's tasks are waiting for, and which timers they set.
+"""See what asyncio's tasks are waiting for, which timers they set, and in which context they run.
 
-An async flow needs both to resume with its results in the same order. If either is impossible, the flow fails with an
-error, because it could otherwise take another path than in its first run.
+An async flow needs the first two to resume with its results in the same order. If either is impossible, the flow fails
+with an error, because it could otherwise take another path than in its first run.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
 from collections.abc import Callable
+from contextvars import Context
 from types import FrameType
 from typing import Any
 
@@ -86,3 +88,12 @@ def source_location(task: asyncio.Future[Any]) -> str:
     """Return " (file:line)" for the place where a task is waiting, or an empty string."""
     frames = task.get_stack(limit=1) if isinstance(task, asyncio.Task) else []
     return "".join(f" ({frame.f_code.co_filename}:{frame.f_lineno})" for frame in frames)
+
+
+def context_of(task: asyncio.Task[Any]) -> Context:
+    """Return the context variables of a task, or an empty context if they cannot be found."""
+    if sys.version_info >= (3, 12):
+        return task.get_context()
+    # Python 3.11 has no attribute for it. Only a task that is written in Python has, as after `nest_asyncio.apply()`.
+    held = (getattr(task, "_context", None), *gc.get_referents(task))
+    return next((one for one in held if isinstance(one, Context)), Context())

@@ -79,7 +79,7 @@ class JobInfo(Record, frozen=True):
     """
     suspicions: int = 0
     """The number of times that a worker died while it was running this job. A high number suggests that the job is the
-    cause.
+    cause. It is at least 2 after the job was abandoned while it blocked the event loop.
     """
     result: Value = None
     """The return value as JSON. `Job.result()` decodes it into the task's return type."""

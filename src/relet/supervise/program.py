@@ -82,8 +82,8 @@ class Bounds(msgspec.Struct, frozen=True):
     The time varies at random by 10%, so that processes are not all replaced together.
     """
     hang_us: int = 5 * MINUTE
-    """A process that has not reported for this long is killed, and its jobs go to other workers. A process that reports a stalled
-    event loop or internal thread for this long is replaced."""
+    """A process that has not reported for this long is killed, and its jobs go to other workers. A process is replaced if it
+    reports for this long that one call blocks its event loop, or that an internal thread has stalled."""
 
 
 class Scaling(msgspec.Struct, frozen=True):

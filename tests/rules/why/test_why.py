@@ -306,7 +306,7 @@ def test_explanation_states_that_a_job_suspected_of_crashing_workers_will_run_in
     first, second = explain(replace(READY, suspicions=2))
     assert first.startswith("Nothing is in its way")
     assert second == (
-        "It was held by 2 workers that died, so it will run alone, in a child process of its own. "
+        "Workers have died or stalled while they ran it, so it will run alone, in a child process of its own. "
         f"If you know that it kills workers, cancel it: relet jobs cancel {ID}"
     )
     assert len(explain(replace(READY, suspicions=1))) == 1
@@ -336,7 +336,7 @@ def test_explanation_lists_the_most_important_reason_first_when_several_things_b
     job = replace(
         READY, paused=Pause(NOW), workers=(replace(FREE, held=10),), ahead=3, suspicions=2, closed=Closed(NOW)
     )
-    starts = ("Queue mail is paused", "Every worker", "3 jobs are ahead", "It was held by 2", "Queue mail was closed")
+    starts = ("Queue mail is paused", "Every worker", "3 jobs are ahead", "Workers have died", "Queue mail was closed")
     assert [sentence.startswith(start) for sentence, start in zip(explain(job), starts, strict=True)] == [True] * 5
 
 

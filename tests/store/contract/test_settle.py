@@ -338,6 +338,14 @@ def test_job_handed_back_by_its_worker_returns_to_the_front_of_the_queue(store: 
     assert worker.take().job_id == first
 
 
+def test_jobs_handed_back_together_keep_their_order_with_and_without_unique_keys(store: Store):
+    jobs = [put_new(store, unique=key) for key in (None, "a", None, "b")]
+    worker = Worker(store)
+    worker.settle(*(decide(claim, Ended.RELEASE) for claim in reversed(worker.claim())))
+
+    assert [claim.job_id for claim in worker.claim()] == jobs
+
+
 def test_job_handed_back_by_its_worker_keeps_its_attempt_count(store: Store, bed: Bed):
     put_new(store)
     worker = Worker(store)

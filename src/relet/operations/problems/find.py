@@ -13,6 +13,7 @@ from relet.formats.moment import from_at
 from relet.formats.redact import redact, urls_to_hosts
 from relet.formats.textsafe import clip, one_line
 from relet.operations.problems import deliveries, failures, jobs, queues, runs, schedules, store, tokens, waits, workers
+from relet.operations.problems.blocked_loops import blocked_loops
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.alerts import Silence
@@ -27,6 +28,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     workers.lost_workers,
     workers.hung_workers,
     workers.locked_out_workers,
+    blocked_loops,
     workers.refused_results,
     workers.failing_workers,
     workers.seats_at_risk,

@@ -15,6 +15,7 @@ from relet.formats.duration import format_us
 from relet.formats.ids import id_text
 from relet.job.outcome import TIMEOUT_ADVICE
 from relet.job.state import State
+from relet.operations.problems.blocked_loops import loops_holding_runs
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
@@ -39,7 +40,7 @@ def long_runs(snapshot: Snapshot) -> Problems:
     claim_times: dict[str, list[int]] = {}
     for run in hung_runs(snapshot):
         silent_us = snapshot.now - run.progress_at
-        if silent_us <= LONG_RUN_US or run.task in snapshot.endless_tasks:
+        if silent_us <= LONG_RUN_US or run.task in snapshot.endless_tasks or loops_holding_runs(snapshot, [run]):
             continue
         if run.timeout_us or silent_us > USUAL_MARGIN * (_usual_us(snapshot, run) or 0):
             claim_times.setdefault(run.task, []).append(run.claimed_at)
@@ -93,8 +94,11 @@ def held_by_runs(snapshot: Snapshot, waiting: Problem, holders: Sequence[Running
     is_critical = any(run.progress_at > run.claimed_at or is_overdue(snapshot, run) for run in holders)
     severity = "critical" if is_critical else "warning"
     cause = Problem(Kind.LONG_RUN, first.task, severity, what, advice, first.claimed_at, "/workers", causes)
-    yield replace(cause, quiet=True, advisory=True)
-    yield replace(waiting, severity=severity, causes=(*waiting.causes, cause.key), advisory=True)
+    # Behind a blocked loop, the oldest run may be innocent, and releasing it would only repeat it.
+    loops = loops_holding_runs(snapshot, holders)
+    if not loops:
+        yield replace(cause, quiet=True, advisory=True)
+    yield replace(waiting, severity=severity, causes=(*waiting.causes, *loops, cause.key), advisory=True)
 
 
 def tasks_of(runs: Sequence[RunningJob]) -> str:

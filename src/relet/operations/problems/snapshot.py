@@ -20,6 +20,7 @@ from relet.records.queues import CAP, QueueInfo
 from relet.records.record import decode_string_list
 from relet.records.workers import WorkerAdvice, WorkerInfo
 from relet.rules.monitoring.alerts import DEFAULT_ALERT_AFTER_US
+from relet.rules.monitoring.blocked_loop import BlockedLoop
 from relet.rules.monitoring.health import CRITICAL_JOBS, Loss, Outcomes, lasting_errors
 from relet.rules.monitoring.run_conditions import LiveWorker, serves
 from relet.rules.monitoring.run_stats import RunCounters
@@ -38,6 +39,8 @@ LOST_WORKER_US = 15 * MINUTE
 """How long a worker's death stays on the list of problems."""
 FORGOTTEN_PAUSE_US = HOUR
 """How long a pause with a reason, but without an end, may hold jobs before it is a warning."""
+BLOCKED_LOOP_US = MINUTE
+"""How long an event loop must be blocked to be listed, unless `alert_after` is shorter."""
 MAX_SCHEDULES = 200
 MAX_RUNS = 5_000
 MAX_SEARCHED_TASKS = 3
@@ -89,6 +92,12 @@ class Snapshot(msgspec.Struct, dict=True):
         """The running jobs, the earliest claimed first. They are read only if a check needs them."""
         runs = self.store.insights.running_jobs(MAX_RUNS)
         return [run for run in runs if run.task != self.hidden_task]
+
+    @cached_property
+    def blocked_loops(self) -> list[BlockedLoop]:
+        """The blocks of event loops that have lasted long enough to be listed."""
+        listed_at = self.now - min(BLOCKED_LOOP_US, self.alert_after_us)
+        return [loop for loop in self.store.blocked_loops() if loop.since_at <= listed_at] if self.workers else []
 
     @cached_property
     def webhook_queue(self) -> WebhookQueue:

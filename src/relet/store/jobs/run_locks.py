@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from relet.formats.envelope import key_of
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Row, now_in
+from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ class RunLocksMethods(StoreMethods):
     def blocked_runs(self) -> list[BlockedRun]:
         """Return the unexpired reports, up to a limit."""
         with self._db.single_read() as tx:
-            return _decoded(tx.all("blocked_runs", key=REPORTS, limit=MAX_REPORTS), BlockedRun)
+            return read_reports(tx, REPORTS, BlockedRun)
 
     def report_database_wait(self, wait: DatabaseWait) -> None:
         """Add or renew the report about a task. It expires by itself."""
@@ -58,7 +58,12 @@ class RunLocksMethods(StoreMethods):
     def database_waits(self) -> list[DatabaseWait]:
         """Return the unexpired reports, up to a limit."""
         with self._db.single_read() as tx:
-            return _decoded(tx.all("blocked_runs", key=WAITS, limit=MAX_REPORTS), DatabaseWait)
+            return read_reports(tx, WAITS, DatabaseWait)
+
+
+def read_reports(tx: Tx, key: str, kind: type[T]) -> list[T]:
+    """Return the unexpired reports under a key, up to a limit."""
+    return _decoded(tx.all("blocked_runs", key=key, limit=MAX_REPORTS), kind)
 
 
 def _decoded(rows: Iterable[Row], kind: type[T]) -> list[T]:

@@ -19,6 +19,7 @@ from relet.rules.why.limited import LimitWait, Share, TrippedBreaker
 from relet.rules.why.words import MAX_LISTED
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.dependencies.reading import edges_of, parents_of
+from relet.store.jobs.blocked_loops import read_blocked_loops
 from relet.store.jobs.listing import ORDER_KEY_COUNT_CAP, line_row, read_job
 from relet.store.limits.breakers import read_breaker
 from relet.store.limits.budgets import budgets_pausing
@@ -48,6 +49,7 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
         breakers=tuple(tripped(tx, task_breaker(job.task), queue_breaker(job.queue), *snoozed_by)),
         snoozed_by="".join(snoozed_by),
         workers=live_workers(tx, queue),
+        blocked_loops=tuple(read_blocked_loops(tx)),
     )
 
 
