@@ -16,6 +16,7 @@ from relet.maintain.node_health import RecordNodeHealth
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.sequences import ReportSequencesBehind
 from relet.maintain.standby import AcquireSeat
+from relet.work.loop_watch import ReportBlockedLoop
 from tests.maintain.rig import Rig
 from tests.maintain.scenarios import SCENARIOS, Scenario
 
@@ -26,6 +27,7 @@ WITHOUT_ITEMS = {
     SendAlerts: "It only reads. Its own thread sends, and records a failure with the channel.",
     RecordNodeHealth: "It writes only the time of one check.",
     PublishCounts: "It updates only the row of this worker's session.",
+    ReportBlockedLoop: "It writes only the one report of this worker.",
     AcquireSeat: "It updates only the one seat of this worker.",
     MarkRelease: "It writes only the one release of this worker.",
 }
