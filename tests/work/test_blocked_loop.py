@@ -327,13 +327,13 @@ def test_line_of_an_installed_application_is_in_the_file_of_its_task(rig: Rig):
 
     answered = Event()
     get = installed("requests", "def call(): calls.append(event); event.wait(45)", calls=rig.calls, event=answered)
-    rig.app.task(name="feed")(installed("shop", "\nasync def call(): get()", get=get)).enqueue()
+    rig.app.task(name="feed")(installed("shop", "async def call(): read()\ndef read(): get()", get=get)).enqueue()
     rig.start()
     rig.await_call()
 
     rig.skip(10 * SECOND)
 
-    assert rig.warnings[0]["culprit"].endswith("of feed (/venv/site-packages/shop.py, line 2, in call)")
+    assert rig.warnings[0]["culprit"].endswith("of feed (/venv/site-packages/shop.py, line 2, in read)")
 
 
 def test_burst_worker_keeps_its_jobs(rig: Rig):
