@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from inspect import getsourcefile, unwrap
+from inspect import getfile, unwrap
 from traceback import FrameSummary
 from typing import NamedTuple
 
@@ -105,7 +105,7 @@ class LoopWatch:
 
     def _file_of(self, task_name: str) -> str | None:
         try:
-            return getsourcefile(unwrap(self._tasks[task_name].fn))
+            return getfile(unwrap(self._tasks[task_name].fn))
         except (KeyError, TypeError):  # The job is unknown, or its task is no function.
             return None
 
