@@ -1,8 +1,7 @@
 """Hide secrets in pages, logs, command output and exports.
 
 Redaction applies only to displayed data, never to the data that jobs run with. It errs on the side of hiding too much,
-never raises, and is idempotent. It recognizes secrets by their names (`password=…`, `{"api_key": …}`), as passwords in
-URLs, and by the formats of well-known tokens. Other secrets are not detected.
+never raises, and is idempotent. `secret_finder` decides what counts as a secret.
 """
 
 from __future__ import annotations
@@ -19,62 +18,10 @@ from types import TracebackType
 from typing import Any, NamedTuple, cast
 
 from relet.formats.envelope import abbreviate_encrypted
+from relet.formats.secret_finder import AUTH_MODE, HIDDEN, Secret, SecretFinder, is_token_count, url_passwords
 from relet.formats.textsafe import CAUSE_HEADER, CONTEXT_HEADER, TRACEBACK_HEADER, describe, stack_of, storable
 from relet.introspection.frames import empty_frame
 
-HIDDEN = "[redacted]"
-_MASK = "***"
-
-_WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+|[0-9]+|[^\W\d_]+")
-SECRET_WORDS = frozenset(
-    ("password", "passwd", "passphrase", "passcode", "pwd", "secret", "token", "apikey", "privatekey", "accesskey")
-) | {"authorization", "cookie", "credential", "dsn"}
-"""Words that mark a variable or field as secret wherever they occur in its name, as in user_password or XSecretId."""
-SECRET_LAST_WORDS = frozenset(("pass", "pw", "auth", "pin", "otp", "jwt", "cvv", "cvc", "ssn", "bearer"))
-"""Words that mark a variable or field as secret only at the end of its name, as in smtp_pass but not pass_count."""
-SECRET_SUFFIXES = ("password", "passwd", "secret", "apikey", "token")
-"""Suffixes that mark a run-together word as secret, as in dbpassword or clientsecret."""
-SECRET_PHRASES = (
-    ("api", "key"),
-    ("private", "key"),
-    ("access", "key"),
-    ("signing", "key"),
-    ("encryption", "key"),
-    ("session", "id"),
-)
-_OWN_SETTINGS = frozenset(("password_function", "RELET_PASSWORD_FUNCTION"))
-"""Names in Relet's own messages that look secret, but whose values are not."""
-_WHOLE_LINE = frozenset(("authorization", "cookie"))
-"""Secret HTTP headers whose values can contain spaces. The rest of the line after such a header name is hidden."""
-
-_NAME = re.compile(
-    r"""(?<![\w.-])(-{0,2}[A-Za-z_][\w.-]{0,99})\\*["']?"""
-    r"""(?:\s{0,8}[:=>]{1,2}\s{0,8}|(?<=["'])\s{0,8},\s{0,8}(?=\\*["']))"""
-)
-r"""Matches a name and the separator before its value: `name=`, `"name": `, `\"name\": `, `<name>` or `'name', `."""
-_OPTION = re.compile(r"(?<![\w-])(--[A-Za-z][\w-]{0,99})\s{1,8}(?=[^\s-])")
-_AUTH_MODE = re.compile(r"--auth(?:=|\s{1,8})(?:on|off|auto)[.,;:]?(?!\S)")
-"""Matches the `--auth` option of `relet web`, which appears in Relet's own messages. Its value is not a secret."""
-_QUOTED = re.compile(r"""(\\*["'])(?:(?!\1)(?:\\.|.))*(\1|\Z)""", re.DOTALL)
-_BARE = re.compile(r"""(?:[^\s,;&"'<]|<(?!/)|"[^"\n]*"|'[^'\n]*'|["']\S*|[,;&](?!\s|$|[\w.-]{1,100}\s?[:=]))+""")
-"""Matches an unquoted value up to a space, the next pair (`&name=` or `, name:`) or a closing tag."""
-_COUNT = re.compile(r"[0-9][0-9_]{0,12}\b")
-_LINE = re.compile(r"[^\r\n]+")
-_BRACKET = re.compile(r"[\[\](){}]")
-_KEY_BLOCK = re.compile(
-    r"(-----BEGIN [A-Z ]{0,40}PRIVATE KEY-----).*?(-----END [A-Z ]{0,40}PRIVATE KEY-----|\Z)", re.DOTALL
-)
-_BEARER = re.compile(r"\b(bearer)(\s{1,8})[A-Za-z0-9._~+/=-]{4,}", re.IGNORECASE)
-_TOKEN = re.compile(
-    r"(?<![A-Za-z0-9_-])(?:"
-    r"gh[oprsu]_[A-Za-z0-9]{20,}|github_pat_\w{20,}|glpat-[\w-]{16,}|sk-[\w-]{16,}|[rs]k_(?:live|test)_\w{10,}|"
-    r"whsec_[\w+/=-]{16,}|relet_[\w-]{40,}|xox[a-z]-[\w-]{10,}|AKIA[0-9A-Z]{16}|AIza[\w-]{30,}|eyJ[\w-]{5,}\.[\w-]{5,}\.[\w-]*)"
-)
-_SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
-_AUTHORITY = re.compile(r"""[^\s"'<>/?#]*""")
-_RUN = re.compile(r"""[^\s"'<>]*""")
-_WHOLE_AUTHORITY = re.compile(r"[^/?#]*")
-_WHOLE_RUN = re.compile(r".*", re.DOTALL)
 _REMOTE_URL = re.compile(
     r"(?<![A-Za-z0-9+])(?!sqlite|postgres|cluster|file)([A-Za-z][A-Za-z0-9+]{0,30}://)"
     r"""(?:[^\s/?#]*@)?([^\s"'<>/?#]*)([/?#][^\s"<>]*)?"""
@@ -83,37 +30,16 @@ _REMOTE_URL = re.compile(
 _REQUEST_PATH = re.compile(r"""\b(url[:=] ?['"]?)()(/[^\s"<>]*)""", re.IGNORECASE)
 """Matches a URL without its host, as in urllib3's "Max retries exceeded with url: /path" message."""
 _ARRAYS: tuple[type[Any], ...] = (list, tuple, set, frozenset)
-_MAX_DEPTH = 100
+MAX_DEPTH = 100
 
 
-class Redactor:
-    """Hides values that look like secrets or are named in `extra_names`. Instances are immutable and thread-safe.
-
-    A name is split into words, in any naming style, and compared word by word. "api_key" hides `X-API-Key`, `apiKeys`
-    and `my_api_key`. "token" hides `accessToken` but not `tokenizer`. Token counts (`input_tokens`) and booleans are
-    not hidden.
-    """
-
-    def __init__(self, extra_names: Iterable[str] = ()) -> None:
-        self._phrases = (*SECRET_PHRASES, *(phrase for name in extra_names if (phrase := tuple(_words(name)))))
-        stems = {*SECRET_WORDS, *SECRET_LAST_WORDS, *(phrase[0] for phrase in self._phrases)}
-        self._prefilter = re.compile("|".join(map(re.escape, sorted(stems))))
-
-    def hides(self, name: str) -> bool:
-        """Return whether a value with this name is hidden."""
-        if not self._prefilter.search(name.lower()) or name in _OWN_SETTINGS:
-            return False
-        words = _words(name)
-        if words[-1] in SECRET_LAST_WORDS or any(
-            word in SECRET_WORDS or word.endswith(SECRET_SUFFIXES) for word in words
-        ):
-            return True
-        return any(_contains(words, phrase) for phrase in self._phrases)
+class Redactor(SecretFinder):
+    """Hides the secrets that `SecretFinder` finds, in text and in Python values. Booleans are not hidden."""
 
     def value(self, value: object) -> object:
         """Return a redacted copy of a Python value for display. Values that are not JSON types become text."""
         try:
-            return self._value(value, _MAX_DEPTH)
+            return self._value(value, MAX_DEPTH)
         except Exception:  # noqa: BLE001  a user's __str__ or __iter__ may raise anything, so hide the value
             return HIDDEN
 
@@ -121,7 +47,7 @@ class Redactor:
         """Redact JSON text for display. Text that is not valid JSON is redacted as free text."""
         try:
             value = json.loads(text)
-            shown = self._value(value, _MAX_DEPTH)
+            shown = self._value(value, MAX_DEPTH)
             return text if shown == value else storable(json.dumps(shown, ensure_ascii=False, separators=(",", ":")))
         except (ValueError, RecursionError):
             return self.text(text)
@@ -146,7 +72,7 @@ class Redactor:
         """
         if not option.startswith("-") or "=" in option or word.startswith("-"):
             return False
-        return self.hides(option) and not _AUTH_MODE.fullmatch(f"{option} {word}")
+        return self.hides(option) and not AUTH_MODE.fullmatch(f"{option} {word}")
 
     def _value(self, value: Any, levels: int) -> Any:
         if value is None or isinstance(value, bool | int | float):
@@ -166,46 +92,38 @@ class Redactor:
     def _member(self, key: object, member: object, levels: int) -> object:
         if not isinstance(key, str) or not self.hides(key):
             return self._value(member, levels)
-        is_count = isinstance(member, int | float) and _is_token_count(key)
+        is_count = isinstance(member, int | float) and is_token_count(key)
         return member if member is None or isinstance(member, bool) or is_count else HIDDEN
 
-    def _items(self, items: list[object], levels: int) -> list[object]:
-        """Redact the items of a list.
-
-        A pair such as ("Authorization", "Basic …") is treated as a name and its value.
-        """
-        if len(items) == 2 and isinstance(items[0], str) and isinstance(items[1], str):
-            return [items[0], self._member(items[0], items[1], levels)]
+    def _items(self, items: list[Any], levels: int) -> list[object]:
+        if is_pair(items):
+            return [self._text(items[0]), self._member(items[0], items[1], levels)]
         return [self._value(item, levels) for item in items]
 
     def _text(self, text: str) -> str:
-        text = _KEY_BLOCK.sub(rf"\1{HIDDEN}\2", abbreviate_encrypted(text))
-        text = _mask_passwords(text)
-        text = _TOKEN.sub(HIDDEN, text)
-        text = self._hide_named_values(_OPTION, text)
-        text = self._hide_named_values(_NAME, text)
-        return _BEARER.sub(rf"\1\2{HIDDEN}", text)
+        text = abbreviate_encrypted(text)
+        return _hide(text, self.find(text))
 
-    def _hide_named_values(self, names: re.Pattern[str], text: str) -> str:
-        """Hide each value in `text` whose name suggests a secret, as in `password=hunter2`."""
-        parts: list[str] = []
-        done = 0
-        for match in names.finditer(text):
-            start = match.end()
-            if match.start() < done or not self.hides(match[1]):
-                continue
-            if _AUTH_MODE.match(text, match.start()) or (_is_token_count(match[1]) and _COUNT.match(text, start)):
-                continue
-            end, shown = _hidden_value(text, start, bool(_WHOLE_LINE.intersection(_words(match[1]))))
-            if end > start:
-                parts += (text[done:start], shown)
-                done = end
-        return "".join((*parts, text[done:]))
+
+def is_pair(items: Sequence[object]) -> bool:
+    """Return whether a list is treated as a name and its value, as in ("Authorization", "Basic …")."""
+    return len(items) == 2 and isinstance(items[0], str) and isinstance(items[1], str)
+
+
+def _hide(text: str, secrets: Iterable[Secret]) -> str:
+    """Replace the secrets with their placeholders. Secrets that overlap get only one."""
+    parts: list[str] = []
+    done = 0
+    for secret in sorted(secrets, key=lambda secret: (secret.start, -secret.end)):
+        if secret.start > done or not parts:
+            parts += (text[done : secret.start], secret.placeholder)
+        done = max(done, secret.end)
+    return "".join((*parts, text[done:]))
 
 
 def redact_url(url: str) -> str:
     """Hide the password in a URL, whether it is in the user info or in a query parameter."""
-    return redact(_mask_passwords(url, _WHOLE_AUTHORITY, _WHOLE_RUN))
+    return redact(_hide(url, url_passwords(url, is_one_url=True)))
 
 
 def urls_to_hosts(text: str) -> str:
@@ -217,7 +135,7 @@ def urls_to_hosts(text: str) -> str:
         punctuation = rest[len(rest.rstrip("')]},.;:")) :]
         return f"{start}{host}/…{punctuation}" if rest else f"{start}{host}"
 
-    return _REQUEST_PATH.sub(shorten, _REMOTE_URL.sub(shorten, _mask_passwords(text)))
+    return _REQUEST_PATH.sub(shorten, _REMOTE_URL.sub(shorten, _hide(text, url_passwords(text))))
 
 
 def redact_signature(signature: Signature) -> str:
@@ -232,90 +150,6 @@ def redact_signature(signature: Signature) -> str:
 class _HiddenDefault:
     def __repr__(self) -> str:
         return "…"
-
-
-def without_random_ids(name: str) -> str:
-    """Remove the parts of a name that look random, such as "x9Pw", because they may spell a secret's name by chance."""
-
-    def unless_random(part: re.Match[str]) -> str:
-        words = _words(part[0])
-        fragments = sum(len(word) <= 2 or word.isdigit() for word in words)
-        is_random = fragments >= 3 and not any(word.endswith(SECRET_SUFFIXES) for word in words)
-        return "0" if is_random else part[0]
-
-    return re.sub("[A-Za-z0-9]+", unless_random, name)
-
-
-def _words(name: str) -> list[str]:
-    """Split a name into lower-case singular words. For example, "X-API-Keys" becomes x, api, key."""
-    return [word[:-1] if word.endswith("s") and not word.endswith("ss") else word for word in _bare_words(name)]
-
-
-def _bare_words(name: str) -> list[str]:
-    return [word.lower() for word in _WORD.findall(name)]
-
-
-def _is_token_count(name: str) -> bool:
-    """Return whether `name` denotes a count of AI model tokens, such as input_tokens, and so is not a secret token."""
-    return "tokens" in _bare_words(name)
-
-
-def _contains(words: list[str], phrase: tuple[str, ...]) -> bool:
-    return any(tuple(words[n : n + len(phrase)]) == phrase for n in range(len(words) - len(phrase) + 1))
-
-
-def _hidden_value(text: str, start: int, whole_line: bool) -> tuple[int, str]:
-    """Find the end of the secret value that begins at index `start`. Return that index and the text to show instead."""
-    quoted = _QUOTED.match(text, start)
-    if quoted:
-        return quoted.end(), f"{quoted[1]}{HIDDEN}{quoted[2]}"
-    if whole_line:
-        line = _LINE.match(text, start)
-        return (line.end(), HIDDEN) if line else (start, "")
-    if text.startswith(HIDDEN, start):
-        return start + len(HIDDEN), HIDDEN
-    if text[start : start + 1] in ("[", "{", "("):
-        return _end_of_brackets(text, start), HIDDEN
-    bare = _BARE.match(text, start)
-    return (bare.end(), HIDDEN) if bare else (start, "")
-
-
-def _end_of_brackets(text: str, start: int) -> int:
-    """Return the position after the bracket that closes the one at `start`, or the end of the text if none does."""
-    depth = 0
-    for bracket in _BRACKET.finditer(text, start):
-        depth += 1 if bracket[0] in "[({" else -1
-        if depth == 0:
-            return bracket.end()
-    return len(text)
-
-
-def _mask_passwords(text: str, authority: re.Pattern[str] = _AUTHORITY, run: re.Pattern[str] = _RUN) -> str:
-    """Mask the passwords of the URLs in `text`.
-
-    A URL's `user:password` part normally ends at the last "@" before the path. If the password contains an unescaped
-    "/", "?" or "#", the last "@" of the whole URL is used instead.
-    """
-    parts: list[str] = []
-    done = scanned_to = 0
-    for match in _SCHEME.finditer(text):
-        start = match.end()
-        if start < scanned_to:
-            continue
-        host = _matched(authority, text, start)
-        searched = host if "@" in host or ":" not in host else _matched(run, text, start)
-        userinfo, at, _ = searched.rpartition("@")
-        user, colon, _ = userinfo.partition(":")
-        scanned_to = start + len(userinfo if at else searched)
-        if colon:
-            parts += (text[done:start], user, colon, _MASK)
-            done = scanned_to
-    return "".join((*parts, text[done:]))
-
-
-def _matched(pattern: re.Pattern[str], text: str, start: int) -> str:
-    match = pattern.match(text, start)
-    return match[0] if match else ""
 
 
 # All output is redacted through the functions below, so that the same secrets are hidden everywhere.

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from relet.formats.redact import HIDDEN, is_secret_name, without_random_ids
+from relet.formats.redact import HIDDEN, is_secret_name
+from relet.formats.secret_finder import without_random_ids
 from relet.job.steps import PUBLISHED_NAME
 from relet.records.jobs import ValueInfo
 from relet.records.record import MAX_DISPLAY_CHARS, redact_data
