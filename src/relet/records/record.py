@@ -16,6 +16,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect
 
+from relet.formats.excerpts import json_beginning
 from relet.formats.moment import from_at
 from relet.formats.redact import redact, redact_value
 from relet.formats.textsafe import one_line
@@ -258,8 +259,7 @@ def redact_data(value: Any, shown_chars: int = MAX_DISPLAY_CHARS) -> Any:
     text = msgspec.json.encode(value)
     if len(text) <= MAX_DISPLAY_CHARS:
         return redact_value(value)
-    whole = text.decode()
-    return f"{redact(whole[:shown_chars])}… ({len(whole):,} characters)"
+    return f"{json_beginning(value, shown_chars)}… ({len(text.decode()):,} characters)"
 
 
 def safe_text(value: object) -> str:

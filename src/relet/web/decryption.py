@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import msgspec
 
 from relet.app import App
+from relet.formats.redact import redact_json
 from relet.formats.textsafe import clip, storable
 from relet.operations.visitor import Visitor
 from relet.runtime.clock import SECOND
@@ -65,7 +66,7 @@ class DecryptionGuard:
         finally:
             keys.concealing = True
         if keys.decrypted > before and subject:
-            params_json = clip(msgspec.json.encode(params or {}, enc_hook=str).decode(), 4_000)
+            params_json = clip(redact_json(msgspec.json.encode(params or {}, enc_hook=str).decode()), 4_000)
             write = self._audit_once_per_interval if refresh else self._audit
             write(store, visitor, storable(clip(subject, 512)), params_json, keys.decrypted - before)
 
