@@ -19,6 +19,7 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
+from relet.formats.secret_finder import beginning
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
@@ -106,7 +107,8 @@ def _simplified(culprit: Settle) -> Settle:
     The returned copy has no result, no traceback, and a short ASCII error. A successful job becomes a dead letter,
     because its result cannot be saved.
     """
-    error = culprit.error.encode("ascii", "replace").decode()[:500] or "the store refused the result of this run"
+    error = beginning(culprit.error, 500).encode("ascii", "replace").decode()
+    error = error or "the store refused the result of this run"
     simplified = msgspec.structs.replace(culprit, result=None, error=error, stack="")
     if culprit.to is not State.SUCCEEDED:
         return simplified
