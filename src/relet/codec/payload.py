@@ -30,6 +30,7 @@ from typing import Any, Literal, NoReturn, cast
 import msgspec
 
 from relet.errors import PayloadError
+from relet.formats.secret_finder import beginning
 from relet.formats.textsafe import one_line, shown
 
 MAX_BYTES = 256 * 1024
@@ -392,7 +393,7 @@ def _unencodable_member(value: object) -> str:
 
 def _error_text(error: BaseException) -> str:
     """Shorten a msgspec error message to one line, for use inside a Relet error message."""
-    return one_line(str(error)[:300]).rstrip(".") or type(error).__name__
+    return one_line(beginning(str(error), 300)).rstrip(".") or type(error).__name__
 
 
 def _container_violation(value: Any, path: str, depth: int, naive: bool) -> tuple[str, str] | None:

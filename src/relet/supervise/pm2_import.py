@@ -17,6 +17,7 @@ from typing import Any, cast
 import msgspec
 
 from relet.errors import UsageError
+from relet.formats.secret_finder import beginning
 from relet.formats.textsafe import one_line, shown
 from relet.supervise.config import BOUND_KEYS, KEYS, PROGRAM_KEYS, RESTART_KEYS, TABLE, check_program_names
 
@@ -386,7 +387,8 @@ def _procfile_entries(text: str) -> Iterator[tuple[str, str]]:
         match = _PROCFILE_LINE.fullmatch(line.strip())
         if match is None:
             raise UsageError(
-                f"line {number} of the Procfile is not `name: command`: {line.strip()[:60]}. Nothing was imported."
+                f"line {number} of the Procfile is not `name: command`: {beginning(line.strip(), 60)}. "
+                "Nothing was imported."
             )
         yield match[1], match[2]
 
@@ -423,7 +425,7 @@ class NotData(ValueError):
     """The JavaScript file contains code, so its exported value cannot be determined without running it."""
 
     def __init__(self, line: int, text: str) -> None:
-        super().__init__(f"line {line} is code, not plain data: {text.strip()[:60]}")
+        super().__init__(f"line {line} is code, not plain data: {beginning(text.strip(), 60)}")
 
 
 def read_js_literal(source: str) -> Any:

@@ -14,6 +14,7 @@ import msgspec
 
 from relet.formats.envelope import PREFIX, key_of
 from relet.formats.redact import redact
+from relet.formats.secret_finder import beginning
 
 LINE_CHARS = 300
 """The number of characters of an error's first line that are compared when failures are grouped by cause."""
@@ -45,7 +46,10 @@ def display_line(error: str) -> str:
     Do not pass the output of `mask_error`. A secret is recognized by the name beside it, as in `"password": hunter2`,
     and `mask_error` replaces quoted names with placeholders.
     """
-    return UNREADABLE if _first_line(error) == UNREADABLE else _first_line(redact(error))
+    if _first_line(error) == UNREADABLE:
+        return UNREADABLE
+    # The store may have cut the error a little further on, even within a secret.
+    return _first_line(redact(beginning(error.strip(), LINE_CHARS)))
 
 
 def cause_key(task: str, error: str) -> str:

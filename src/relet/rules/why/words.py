@@ -8,6 +8,7 @@ from shlex import quote
 
 from relet.formats.duration import format_us
 from relet.formats.moment import from_at
+from relet.formats.secret_finder import beginning
 from relet.formats.textsafe import one_line
 
 ERROR_CHARS = 200
@@ -29,7 +30,7 @@ def in_parentheses(text: str) -> str:
     """Return the first line of a reason or an error in parentheses, to append to a sentence. Empty text gives ""."""
     stripped = text.strip()
     line = stripped.splitlines()[0] if stripped else ""
-    return f" ({one_line(line[:ERROR_CHARS])}{'…' * (len(line) > ERROR_CHARS)})" if stripped else ""
+    return f" ({one_line(beginning(line, ERROR_CHARS))}{'…' * (len(line) > ERROR_CHARS)})" if stripped else ""
 
 
 def listed(words: Sequence[str], most: int = MAX_LISTED) -> str:

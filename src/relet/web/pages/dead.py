@@ -13,6 +13,7 @@ import msgspec
 
 from relet.formats.moment import with_time_zone
 from relet.formats.redact import redact
+from relet.formats.secret_finder import beginning
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
 from relet.operations.matching import error_contains
@@ -127,7 +128,8 @@ def error_location(request: PageRequest, job_id: UUID) -> str:
     """Return the source location at which a dead letter's error was raised, from the last frame of its stack trace."""
     row = request.call.store.insights.dead_letter(job_id.bytes)
     lines = [] if row is None else [line.strip() for line in row.stack.splitlines() if line.strip().startswith("File ")]
-    return redact(re.sub(r'^File ".*?([^/]*/?[^/]*)", line (\d+),', r"\1:\2", lines[-1][:500])) if lines else ""
+    last = beginning(lines[-1], 500) if lines else ""
+    return redact(re.sub(r'^File ".*?([^/]*/?[^/]*)", line (\d+),', r"\1:\2", last))
 
 
 def load_muted_page(request: PageRequest) -> PageData:
