@@ -88,6 +88,19 @@ def test_token_limits_the_available_tools_to_its_scopes_and_stops_working_once_r
         server(app, token=made.text)
 
 
+def test_token_with_scopes_adds_queries_but_no_actions(app: App):
+    def offered(*scopes: str, token: str = "") -> tuple[set[str], set[str]]:
+        (tools,) = use(server(app, Role.OPERATOR, *scopes, token=token))
+        queries = {name for name, one in tools.items() if one.annotations.read_only_hint}
+        return queries, tools.keys() - queries
+
+    token = app.tokens.add("bot", role="operator", scopes=["jobs.*"]).token
+    queries, actions = offered(token=token)
+    assert actions == {"jobs_cancel"}
+    assert queries == offered("jobs.*")[0]
+    assert "jobs_delete_matching" in offered("jobs.*", token=token)[1]
+
+
 @pytest.mark.slow
 def test_every_admin_operation_is_offered_as_an_mcp_tool_with_a_valid_name_and_schema(app: App):
     from jsonschema_rs import validator_for

@@ -67,7 +67,8 @@ class Tools:
         """Select the tools that the assistant may use, according to its role and its `scopes` (name patterns such as
         "jobs.*").
 
-        An API `token` can restrict the tools further, and supplies the caller's name.
+        An API `token` can restrict the tools further, and supplies the caller's name. Without `scopes`, the token's own
+        scopes also select the queries.
 
         Raises UsageError for an invalid scope or if no tool remains, and Refused for an invalid token.
         """
@@ -79,9 +80,7 @@ class Tools:
         self._default_visitor = Visitor(name, role, "mcp")
         with app._shared_store.use() as store:
             visitor = self._visitor(store)
-        requested = Visitor(
-            name, role, "mcp", scopes or (DEFAULT_OPERATIONS if "*" in visitor.scopes else visitor.scopes)
-        )
+        requested = Visitor(name, role, "mcp", scopes or _default_scopes(visitor))
         offered = [
             operation
             for operation in OPERATIONS
@@ -171,6 +170,13 @@ async def serve(tools: Tools) -> None:
     server = create_server(tools)
     async with stdio_server() as (incoming, outgoing):
         await server.run(incoming, outgoing, server.create_initialization_options())
+
+
+def _default_scopes(visitor: Visitor) -> Sequence[str]:
+    """Return the operations to offer without `--scope`. A token with scopes may add queries, but never an action."""
+    if "*" in visitor.scopes:
+        return DEFAULT_OPERATIONS
+    return (*DEFAULT_OPERATIONS, *(operation.name for operation in OPERATIONS if not operation.changes))
 
 
 def _check_scope(scope: str, role: Role) -> None:
