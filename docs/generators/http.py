@@ -95,6 +95,9 @@ def http() -> str:
         - `POST /distributed/recover-orphans`
         - `GET`, `PATCH` and `DELETE /api/admin/dead-letter-queue`
 
+        A token that may not read jobs gets its own `payload` back from `/new-job`, even if a unique key leads to another
+        sender's job. For a token that may not read dead letters, `PATCH` fills in only `id`, `job_id` and `resolved`.
+
         In `/distributed/stats` and `/api/admin/workers/health`, each queue's `held` counts the jobs that are
         [held back](../how-to/queues.md#see-what-holds-jobs-back). Some of them may also count as ready or scheduled. In
         the second route, `waiting` counts only ready jobs, and a wait for a limit does not change `healthy`.

@@ -2,21 +2,22 @@
 
 import re
 from collections.abc import Callable
+from fnmatch import fnmatch
 from typing import Any
 
 import pytest
 from starlette.requests import Request
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Reject
 from relet.errors import OutcomeUnknown, Refused
 from relet.formats.redact import HIDDEN
 from relet.operations.operation import Operation
-from relet.operations.registry import OPERATIONS
+from relet.operations.registry import BY_NAME, OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
 from relet.operations.visitor import Role, Visitor
 from relet.store.relational.store import RelationalStore
-from relet.web import serve
+from relet.web import legacy_api, serve
 from relet.web.auth import COOKIE, CSRF_HEADER, LoginThrottle
 from relet.web.site import make_site
 from tests.app.work import work_off
@@ -32,6 +33,21 @@ ADMIN_OPERATIONS = {
     *("keys.list", "keys.rotate"),
 }
 """The operations that require the admin role: tokens, the audit log, webhook destinations and encryption keys."""
+
+
+LETTERS = "/api/admin/dead-letter-queue"
+COMPATIBILITY_PATHS = {
+    ("GET", "/worker/stats"): "workers.list",
+    ("GET", "/distributed/stats"): "status.show",
+    ("POST", "/distributed/recover-orphans"): "leases.recover",
+    ("GET", "/api/admin/workers/health"): "status.show",
+    ("POST", "/new-job"): "jobs.enqueue",
+    ("GET", "/jobs/{id}"): "jobs.show",
+    ("GET", LETTERS): "dead.list",
+    ("PATCH", LETTERS): "dead.resolve",
+    ("DELETE", LETTERS): "dead.delete",
+}
+"""The operation whose permission each compatibility path requires. `/health` requires none."""
 
 
 def required_role(operation: Operation) -> Role:
@@ -58,10 +74,8 @@ def test_every_endpoint_rejects_unauthenticated_request(closed_site: TestClient)
     for operation in OPERATIONS:
         assert response_status(closed_site, operation, {}) == 401, operation.name
         assert response_status(closed_site, operation, {"authorization": "Basic YTpi"}) == 401, operation.name
-    for path in ("/worker/stats", "/distributed/stats", "/api/admin/dead-letter-queue", "/jobs/1"):
-        assert closed_site.get(path).status_code == 401, path
-    assert closed_site.post("/distributed/recover-orphans").status_code == 401
-    assert closed_site.post("/new-job", json={}).status_code == 401
+    for method, path in COMPATIBILITY_PATHS:
+        assert closed_site.request(method, path, json={}).status_code == 401, path
 
 
 @pytest.mark.slow
@@ -79,6 +93,65 @@ def test_token_allows_only_operations_in_its_scopes(closed_site: TestClient, bea
     headers = bearer("admin", scopes=["jobs.*", "dead.list"])
     allowed = {one.name for one in OPERATIONS if response_status(closed_site, one, headers) != 403}
     assert allowed == {one.name for one in OPERATIONS if one.noun == "jobs"} | {"dead.list"}
+
+
+def test_table_of_compatibility_paths_is_complete(app: App):
+    site = make_site(app)
+    served = {
+        (method, route.path) for route in legacy_api.routes(site.pool, site.auth) for method in route.methods or ()
+    }
+    assert {one for one in served if one[0] != "HEAD"} == {*COMPATIBILITY_PATHS, ("GET", "/health")}
+
+
+@pytest.mark.parametrize(
+    ("role", "scopes", "showing_data"),
+    [
+        ("operator", ["jobs.enqueue", "dead.resolve", "dead.delete", "leases.*", "workers.*", "status.*"], set[str]()),
+        ("operator", ["jobs.*"], {"jobs.enqueue", "jobs.show"}),
+        ("operator", ["dead.*"], {"dead.list", "dead.resolve"}),
+        ("operator", ["*"], {"jobs.enqueue", "jobs.show", "dead.list", "dead.resolve"}),
+        ("viewer", ["*"], {"jobs.show", "dead.list"}),
+    ],
+    ids=["reads no job", "jobs", "dead letters", "operator", "viewer"],
+)
+def test_compatibility_paths_show_a_job_only_to_a_token_that_may_read_it(
+    app: App, closed_site: TestClient, bearer: Bearer, role: str, scopes: list[str], showing_data: set[str]
+):
+    @app.task(name="ship", unique="order:{order_id}")
+    def ship(order_id: int, address: str) -> None:
+        raise Reject(f"there is no {address}")
+
+    dead = str(ship.enqueue(6, "Private Road").id)
+    work_off(app)
+    ship.enqueue(7, "Private Road")
+    bodies = {"jobs.enqueue": {"task": "ship", "order_id": 7, "address": "x"}, "dead.resolve": {"id": dead}}
+    headers = bearer(role, scopes=scopes)
+    for (method, path), name in COMPATIBILITY_PATHS.items():
+        answer = closed_site.request(
+            method, f"{path.format(id=dead)}?id={dead}", json=bodies.get(name), headers=headers
+        )
+        is_allowed = Role.read(role) >= required_role(BY_NAME[name]) and any(fnmatch(name, one) for one in scopes)
+        assert answer.status_code in ((200, 201) if is_allowed else (403,)), name
+        assert ("Private Road" in answer.text) == (name in showing_data), name
+
+
+def test_token_that_may_not_read_jobs_gets_only_its_own_data_back(app: App, closed_site: TestClient, bearer: Bearer):
+    @app.task(name="ship", unique="order:{order_id}", debounce="1h")
+    def ship(order_id: int, address: str, pin: float) -> None: ...
+
+    headers = bearer("operator", scopes=["jobs.enqueue", "dead.resolve"])
+    body = {"task": "ship", "order_id": 7, "address": "mine", "pin": 1.5}
+    first = closed_site.post("/new-job", json=body, headers={**headers, "idempotency-key": "a"}).json()
+    assert first["payload"] == {"order_id": 7, "address": "mine", "pin": HIDDEN}
+    assert ship.enqueue(7, "Private Road", 2.5).info().args["address"] == "Private Road"
+    repeated = closed_site.post("/new-job", json=body, headers={**headers, "idempotency-key": "a"}).json()
+    assert repeated == first
+
+    dead = str(app.enqueue_by_name("mail.send", {"to": "bad"}, queue="email").id)
+    work_off(app)
+    (listed,) = closed_site.get(LETTERS, headers=bearer()).json()["jobs"]
+    resolved = closed_site.patch(LETTERS, json={"id": dead}, headers=headers).json()["job"]
+    assert resolved == dict.fromkeys(listed) | {"id": dead, "job_id": dead, "resolved": True}
 
 
 def test_expired_or_revoked_token_is_rejected(app: App, closed_site: TestClient, bearer: Bearer):

@@ -12,10 +12,11 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from relet.codec import parse_argument_text
+from relet.codec import json_hook, parse_argument_text
 from relet.errors import NotFound, StoreError
 from relet.formats.moment import time_text
 from relet.formats.suggest import find_task
+from relet.job.job import options_of
 from relet.job.state import State
 from relet.operations.dead import MAX_COUNT, require_dead_letter
 from relet.operations.doctor.health import health_of
@@ -30,7 +31,7 @@ from relet.records.dead import DeadJob
 from relet.records.health import Health
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
-from relet.records.record import to_output
+from relet.records.record import redact_data, to_output
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import DeadFilter, DeadRow, JobRow, SessionRow
@@ -48,6 +49,8 @@ _LEGACY_STATUS = {
     State.CANCELLED: "Failed",
 }
 """The legacy status name for each job state. All other states are reported as "Pending"."""
+_RESOLUTION_FIELDS = ("id", "job_id", "resolved")
+"""The fields of a dead letter that a caller gets who may resolve it but not read it."""
 _DISTRIBUTION_FIELDS = ("worker_id", "status", "active_jobs", "max_jobs", "jobs_completed", "jobs_failed")
 
 
@@ -123,7 +126,7 @@ class LegacyApi:
         )
 
     async def resolve_dead_letter(self, request: Request) -> Response:
-        """Mark a dead letter as resolved or unresolved."""
+        """Mark a dead letter as resolved or unresolved. Its data is returned only to a caller who may read it."""
         visitor = await self._authorize(request, "dead.resolve")
         body = await json_body(request)
         by = body.get("resolvedBy") or None
@@ -139,6 +142,8 @@ class LegacyApi:
         letter = await self._read_for(
             visitor, params["id"], lambda store: _dead_letter_json(require_dead_letter(store, params["id"]))
         )
+        if not _may_any(visitor, "dead.show", "dead.list", "jobs.show"):
+            letter = {name: value if name in _RESOLUTION_FIELDS else None for name, value in letter.items()}
         return JSONResponse({"success": True, "job": letter})
 
     async def delete_dead_letter(self, request: Request) -> Response:
@@ -153,7 +158,7 @@ class LegacyApi:
         """Enqueue a job from a form or a JSON body.
 
         The field `task` names the task, and is optional if the app has only one task or only one flow. The other fields
-        are the job's arguments.
+        are the job's arguments. A caller who may not read jobs never gets another sender's arguments.
         """
         visitor = await self._authorize(request, "jobs.enqueue")
         if media_type_of(request) == JSON:
@@ -163,16 +168,25 @@ class LegacyApi:
             body = self._parse_form({name: str(value) for name, value in (await request.form()).items()})
         task = body.pop("task", None) or self._only_task()
         params = {"task": task, "args": body.pop("payload", body)}
-        answer = await self._run_operation("jobs.enqueue", visitor, params, request.headers.get(KEY_HEADER, ""))
-        return JSONResponse(await self._read_job(visitor, answer["id"]), 201)
+        idempotency_key = request.headers.get(KEY_HEADER, "")
+        answer = await self._run_operation("jobs.enqueue", visitor, params, idempotency_key)
+        row = await self._read_job(visitor, answer["id"])
+        job = _job_json(row)
+        # A unique key may lead to another sender's job. With `debounce` or `rerun`, it also lets another sender replace
+        # the arguments of this one before the request is repeated.
+        is_shared = not answer["created"] or (idempotency_key and options_of(row.options).unique)
+        if is_shared and not _may_any(visitor, "jobs.show", "jobs.list"):
+            sent = msgspec.json.decode(msgspec.json.encode(params["args"], enc_hook=json_hook))
+            job |= {"payload": redact_data(sent), "claimed_by": None, "completed_by": None}
+        return JSONResponse(job, 201)
 
     async def job(self, request: Request) -> Response:
         """Return one job in the legacy format."""
         visitor = await self._authorize(request, "jobs.show")
-        return JSONResponse(await self._read_job(visitor, request.path_params["id"]))
+        return JSONResponse(_job_json(await self._read_job(visitor, request.path_params["id"])))
 
-    async def _read_job(self, visitor: Visitor, text: str) -> Mapping[str, Any]:
-        return await self._read_for(visitor, text, lambda store: _job_json(require_job(store, text)))
+    async def _read_job(self, visitor: Visitor, text: str) -> JobRow:
+        return await self._read_for(visitor, text, lambda store: require_job(store, text))
 
     async def _read_for(self, visitor: Visitor, subject: str, read: Callable[[Store], Any]) -> Any:
         def work(store: Store) -> Any:
@@ -237,6 +251,10 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         Route("/new-job", api.new_job, methods=["POST"]),
         Route("/jobs/{id}", api.job, methods=["GET"]),
     ]
+
+
+def _may_any(visitor: Visitor, *operations: str) -> bool:
+    return any(visitor.may(name, BY_NAME[name].role) for name in operations)
 
 
 def _worker_sessions(store: Store) -> list[SessionRow]:
