@@ -3,12 +3,17 @@
 The test puts a secret in every free-text field and then reads every endpoint and page.
 """
 
+import re
+from collections.abc import Callable
+from html import escape
 from typing import Any
+from uuid import UUID
 
 from starlette.testclient import TestClient
 
 from relet import App, Context
 from relet.operations.registry import OPERATIONS
+from relet.store.port.webhooks import DeliveryResult
 from relet.web.pages import job
 from relet.web.pages.routes import ALL_PAGES
 from tests.app.work import work_off
@@ -68,8 +73,8 @@ def fill(app: App) -> dict[str, str]:
     }
 
 
-def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient):
-    names = fill(app)
+def readable_paths(names: dict[str, str]) -> list[str]:
+    """Return the path of every query and page, for the objects with these names."""
     paths = [f"/api/v1{_filled(one.path, names.get(one.noun))}" for one in OPERATIONS if not one.changes]
     paths.append(f"/api/v1/deliveries/{names['deliveries']}")
     paths += [
@@ -78,11 +83,42 @@ def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient
     paths += [f"/admin/workers{_filled(path, names['jobs'])}" for path, _ in job.TEXTS]
     paths += ["/metrics", "/health", "/worker/stats", "/distributed/stats", "/api/admin/workers/health"]
     paths += ["/api/admin/dead-letter-queue", f"/jobs/{names['dead']}", "/api/v1/jobs/search?text=login"]
-    answers: dict[str, Any] = {path: open_site.get(path) for path in paths}
+    return paths
+
+
+def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient):
+    answers: dict[str, Any] = {path: open_site.get(path) for path in readable_paths(fill(app))}
     assert sum(answer.status_code == 200 for answer in answers.values()) > 60
     assert not [path for path, answer in answers.items() if answer.status_code == 500]
     assert not [path for path, answer in answers.items() if CANARY in answer.text]
     assert open_site.get(f"/api/v1/jobs/search?text={CANARY}").json()["jobs"] == []
+
+
+def test_only_an_admin_sees_more_of_a_webhook_url_than_its_host(
+    app: App, closed_site: TestClient, bearer: Callable[..., dict[str, str]]
+):
+    names = fill(app)
+    target = "/in/amsel?team=1&key=drossel"
+    app.webhooks.add(f"https://example.com{target}", ["job.dead"], name="chat")
+    notifying = app.enqueue_by_name("mail.send", {"to": "ann"}, queue="email", notify=f"https://example.com{target}")
+    app.webhooks["chat"].test()
+    work_off(app)
+    paths = readable_paths(names | {"webhooks": "chat", "jobs": str(notifying.id)})
+    with app._shared_store.use() as store:
+        for row in (
+            *store.insights.deliveries("chat", "", None, None, 1),
+            *store.insights.deliveries("", "", notifying.id.bytes, None, 1),
+        ):
+            echo = DeliveryResult(1, 404, f"Cannot POST {escape(target)}", "answered 404")
+            store.finish_delivery_attempt(row.id, store.begin_delivery_attempt(row.id), echo)
+            paths += [f"{root}/deliveries/{UUID(bytes=row.id)}" for root in ("/api/v1", "/admin/workers")]
+
+    def showing_url(role: str) -> list[str]:
+        headers = bearer(role)
+        return [path for path in paths if re.search("amsel|drossel", closed_site.get(path, headers=headers).text)]
+
+    assert {"/api/v1/webhooks", "/admin/workers/webhooks", *paths[-4:]} <= set(showing_url("admin"))
+    assert showing_url("operator") == []
 
 
 def _filled(path: str, name: str | None) -> str:

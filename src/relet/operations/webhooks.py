@@ -24,6 +24,9 @@ from relet.runtime.clock import Ids
 from relet.store.port.store import Store
 from relet.store.port.webhooks import WebhookRow
 
+_SHORTEST_SECRET_CHARS = 6
+"""A shorter part of a URL, such as "hook", is more likely an ordinary word."""
+
 Names = Annotated[list[Name], msgspec.Meta(max_length=100)]
 
 
@@ -238,9 +241,21 @@ def delivery(call: Invocation, params: OneDelivery) -> ShownDelivery:
     row = call.store.insights.delivery(delivery_id)
     if row is None:
         raise Missing("webhook message", params.id, why="in the store")
-    return ShownDelivery(
-        Delivery.of(row), [DeliveryTry.of(attempt) for attempt in call.store.insights.delivery_attempts(delivery_id)]
-    )
+    tries = [DeliveryTry.of(attempt) for attempt in call.store.insights.delivery_attempts(delivery_id)]
+    if call.visitor.role < Role.ADMIN:
+        hook = call.store.insights.webhook(row.webhook) if row.webhook else None
+        url = row.url if hook is None else hook.definition.url
+        tries = [msgspec.structs.replace(one, answer=_without_path(one.answer, url)) for one in tries]
+    return ShownDelivery(Delivery.of(row), tries)
+
+
+def _without_path(answer: str, url: str) -> str:
+    """Remove the path and the query of `url` from a receiver's answer, because error pages often repeat them."""
+    address = urlsplit(url)
+    for part in (address.path.strip("/"), *address.query.split("&")):
+        if len(part) >= _SHORTEST_SECRET_CHARS:
+            answer = answer.replace(part, "…")
+    return answer
 
 
 class Resent(Record, frozen=True):
