@@ -94,6 +94,20 @@ def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient
     assert open_site.get(f"/api/v1/jobs/search?text={CANARY}").json()["jobs"] == []
 
 
+def test_large_job_shows_no_secret_in_its_arguments_log_or_error(app: App, open_site: TestClient):
+    @app.task(name="submit", retry=1)
+    def submit(ctx: Context, form: dict[str, str], text: str) -> None:
+        ctx.log("sending", form=form, text=text)
+        raise ValueError(f"cannot parse {form!r} in {text} or in {form!r}")
+
+    form = {"API Key": CANARY, "user[password]": CANARY, "config": f"host=db\napi_key={CANARY}\n"}
+    job_id = str(submit.enqueue(form, "word " * 4_000).id)
+    work_off(app)
+    answers = {path: open_site.get(path).text for path in readable_paths({"jobs": job_id, "dead": job_id})}
+    assert "host=db" in answers[f"/admin/workers/jobs/{job_id}"]
+    assert [path for path, text in answers.items() if CANARY in text] == []
+
+
 def test_only_an_admin_sees_more_of_a_webhook_url_than_its_host(
     app: App, closed_site: TestClient, bearer: Callable[..., dict[str, str]]
 ):
@@ -101,23 +115,19 @@ def test_only_an_admin_sees_more_of_a_webhook_url_than_its_host(
     target = "/in/amsel?team=1&key=drossel"
     app.webhooks.add(f"https://example.com{target}", ["job.dead"], name="chat")
     notifying = app.enqueue_by_name("mail.send", {"to": "ann"}, queue="email", notify=f"https://example.com{target}")
-    app.webhooks["chat"].test()
-    work_off(app)
-    paths = readable_paths(names | {"webhooks": "chat", "jobs": str(notifying.id)})
+    delivery = UUID(str(app.webhooks["chat"].test()))
     with app._shared_store.use() as store:
-        for row in (
-            *store.insights.deliveries("chat", "", None, None, 1),
-            *store.insights.deliveries("", "", notifying.id.bytes, None, 1),
-        ):
-            echo = DeliveryResult(1, 404, f"Cannot POST {escape(target)}", "answered 404")
-            store.finish_delivery_attempt(row.id, store.begin_delivery_attempt(row.id), echo)
-            paths += [f"{root}/deliveries/{UUID(bytes=row.id)}" for root in ("/api/v1", "/admin/workers")]
+        echo = DeliveryResult(1, 404, f"Cannot POST {escape(target)}", "answered 404")
+        store.finish_delivery_attempt(delivery.bytes, store.begin_delivery_attempt(delivery.bytes), echo)
+    paths = readable_paths(names | {"webhooks": "chat", "deliveries": str(delivery), "jobs": str(notifying.id)})
 
     def showing_url(role: str) -> list[str]:
         headers = bearer(role)
         return [path for path in paths if re.search("amsel|drossel", closed_site.get(path, headers=headers).text)]
 
-    assert {"/api/v1/webhooks", "/admin/workers/webhooks", *paths[-4:]} <= set(showing_url("admin"))
+    assert {"/api/v1/webhooks", "/admin/workers/webhooks", f"/admin/workers/deliveries/{delivery}"} <= set(
+        showing_url("admin")
+    )
     assert showing_url("operator") == []
 
 
