@@ -211,6 +211,15 @@ def test_queue_can_be_paused_limited_purged_and_drained(open_site: TestClient):
     assert (refused.status_code, refused.json()["type"]) == (409, "urn:relet:problem:refused")
 
 
+def test_schedule_is_refused_if_its_limit_of_failures_is_too_large_to_store(open_site: TestClient):
+    put = {"task": "mail.send", "args": {"to": "boss"}, "every": "1h"}
+    largest, larger = (
+        open_site.put(f"{API}/schedules/report", json=put | {"max_consecutive_failures": n}) for n in (2**63 - 1, 2**63)
+    )
+    assert (largest.status_code, larger.status_code) == (200, 400)
+    assert "max_consecutive_failures" in larger.json()["detail"]
+
+
 def test_schedule_can_be_created_triggered_paused_and_deleted(app: App, open_site: TestClient):
     schedule = f"{API}/schedules/report"
     put = {"task": "mail.send", "args": {"to": "boss"}, "cron": "0 6 * * *", "tz": "UTC"}

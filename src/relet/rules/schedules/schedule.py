@@ -15,6 +15,7 @@ from typing import Literal, get_args
 import msgspec
 from msgspec.structs import replace
 
+from relet.codec import MAX_INT
 from relet.errors import DefinitionError, UsageError
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import shown
@@ -137,6 +138,11 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.max_failures is not None and self.max_failures < 1:
             raise UsageError(f"Schedule {self.name!r}: max_consecutive_failures={self.max_failures} must be 1 or more.")
+        if self.max_failures is not None and self.max_failures > MAX_INT:
+            raise UsageError(
+                f"Schedule {self.name!r}: max_consecutive_failures={shown(self.max_failures)} is too large to store. "
+                "Use a smaller number."
+            )
 
 
 def check_references(schedules: Mapping[str, Schedule]) -> None:
