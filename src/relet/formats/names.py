@@ -52,8 +52,13 @@ def breaker_name(text: str) -> str:
 
 
 def label_name(text: str) -> str:
-    """Validate and return the key or the value of a label, a tag or a worker capability. Raises `UsageError`."""
+    """Validate and return the key or the value of a label, such as a worker capability. Raises `UsageError`."""
     return checked_name("label", text, LABEL_BYTES)
+
+
+def tag_text(text: str) -> str:
+    """Validate and return the key or the value of a job's tag. Raises `UsageError`."""
+    return checked_name("tag", text, LABEL_BYTES)
 
 
 def unique_key(text: str) -> str:
