@@ -2,7 +2,7 @@
 
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Limit
 
 
 def test_doctor_endpoint_reports_a_paused_queue_and_suggests_the_command_to_resume_it(app: App, open_site: TestClient):
@@ -18,3 +18,19 @@ def test_doctor_endpoint_reports_a_paused_queue_and_suggests_the_command_to_resu
     page = open_site.get("/admin/workers/health").text
     assert "relet queues resume mail" in page
     assert "hunter2" not in page
+
+
+def test_doctor_notes_keys_that_are_built_from_a_secret(app: App):
+    def sync(api_key: str, auth: dict[str, str], token: str, pin: str, page: int) -> None: ...
+
+    def notes() -> list[tuple[str, str, str]]:
+        return [(one.level, one.found, one.next) for one in app.doctor().findings if one.check == "secrets in keys"]
+
+    app.task(name="hashed", unique="{api_key:hash}:{page}", order="{page}")(sync)
+    assert notes() == []
+    shop = Limit("shop", rate="1/h", per="{api_key}")
+    app.task(name="sync", unique="{token}:{page}", order="{auth.user}", fair_by="{pin}", limits=[shop])(sync)
+    ((level, found, advice),) = notes()
+    assert level == "note"
+    assert found.endswith("{token} in sync, {auth.user} in sync, {pin} in sync, {api_key} in sync")
+    assert "add :hash to" in advice

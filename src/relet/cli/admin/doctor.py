@@ -25,7 +25,7 @@ from relet.operations.doctor.examine import (
     summarize_findings,
 )
 from relet.operations.doctor.findings import Findings, bad, note, ok
-from relet.operations.doctor.tasks import check_pools, check_timeouts, check_waiting
+from relet.operations.doctor.tasks import check_pools, check_secrets_in_keys, check_timeouts, check_waiting
 from relet.operations.problems.snapshot import databases_of, read_snapshot
 from relet.records.formatting import clock as format_time
 from relet.records.formatting import plural
@@ -115,6 +115,7 @@ def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
     return [
         ok("app", f"{found.import_path} ({found.rule}): {plural(len(tasks), 'task')}"),
         *check_timeouts({name: task for name, task in tasks.items() if not task._spec.is_adapted}),
+        *check_secrets_in_keys(tasks),
         *check_pools(found.app._databases, found.app.settings.slots),
         *(found.app._adapter.findings() if found.app._adapter else ()),
     ], tasks
