@@ -7,6 +7,7 @@ import tracemalloc
 from collections.abc import Callable, Iterator
 from pprint import pformat
 from typing import Any, NamedTuple
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -148,6 +149,17 @@ def test_large_value_without_secrets_is_shown_as_a_part_of_its_json(value: objec
     head, mark, tail = decode_object(storable_fields({"value": value}, LOG_FIELDS_CHARS))["clipped"].split("\n")
     assert (head, mark, tail) == (text[: len(head)], f"… {len(text):,} characters, shortened …", text[-len(tail) :])
     assert min(len(head), len(tail)) > 1_900
+
+
+def test_long_log_fields_may_hold_values_that_are_not_json() -> None:
+    class Score(float): ...
+
+    class Login(msgspec.Struct):
+        pin: str
+
+    fields = {"score": Score(1.5), "at": UUID(int=1), "login": Login("QZ"), "tags": {1}, "text": "x" * 9_000}
+    clipped = decode_object(storable_fields(fields, LOG_FIELDS_CHARS))["clipped"]
+    assert clipped.startswith(f'{{"score":"1.5","at":"{UUID(int=1)}","login":{{"pin":"{HIDDEN}"}},"tags":[1],"text":"x')
 
 
 def test_only_the_shown_part_of_a_large_value_is_read() -> None:

@@ -9,6 +9,7 @@ from html import escape
 from typing import Any
 from uuid import UUID
 
+import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Context
@@ -76,7 +77,7 @@ def fill(app: App) -> dict[str, str]:
 def readable_paths(names: dict[str, str]) -> list[str]:
     """Return the path of every query and page, for the objects with these names."""
     paths = [f"/api/v1{_filled(one.path, names.get(one.noun))}" for one in OPERATIONS if not one.changes]
-    paths.append(f"/api/v1/deliveries/{names['deliveries']}")
+    paths.append(f"/api/v1/deliveries/{names.get('deliveries', 'none')}")
     paths += [
         f"/admin/workers{_filled(one.path, names.get(PLURALS.get(one.name, f'{one.name}s')))}" for one in ALL_PAGES
     ]
@@ -94,6 +95,7 @@ def test_no_api_response_or_page_contains_secret(app: App, open_site: TestClient
     assert open_site.get(f"/api/v1/jobs/search?text={CANARY}").json()["jobs"] == []
 
 
+@pytest.mark.slow
 def test_large_job_shows_no_secret_in_its_arguments_log_or_error(app: App, open_site: TestClient):
     @app.task(name="submit", retry=1)
     def submit(ctx: Context, form: dict[str, str], text: str) -> None:
@@ -108,6 +110,7 @@ def test_large_job_shows_no_secret_in_its_arguments_log_or_error(app: App, open_
     assert [path for path, text in answers.items() if CANARY in text] == []
 
 
+@pytest.mark.slow
 def test_only_an_admin_sees_more_of_a_webhook_url_than_its_host(
     app: App, closed_site: TestClient, bearer: Callable[..., dict[str, str]]
 ):

@@ -15,8 +15,8 @@ from relet.formats.redact import HIDDEN, MAX_DEPTH, is_pair, redact, redact_valu
 from relet.formats.secret_finder import beginning, ending
 from relet.formats.textsafe import shown
 
-_CONTAINERS: tuple[type[Any], ...] = (dict, list, tuple)
-_PLAIN_TYPES = (*_CONTAINERS, str, int, float, type(None))
+_CONTAINERS = frozenset[type]((dict, list, tuple))
+_PLAIN_TYPES = _CONTAINERS | {str, int, float, bool, type(None)}
 _PAIR_CHARS = 200
 """The least that is kept of each string in a pair, so that the first can still be recognized as a name."""
 
@@ -50,7 +50,8 @@ def storable_fields(fields: Mapping[str, object], limit: int) -> str | None:
 
 
 def _redacted_part(value: object, chars: int, *, from_end: bool) -> str:
-    return msgspec.json.encode(redact_value(_PartCopier(chars, from_end).copy(value, MAX_DEPTH))).decode()
+    part = _PartCopier(chars, from_end).copy(value, MAX_DEPTH)
+    return msgspec.json.encode(redact_value(part), enc_hook=shown).decode()
 
 
 class _PartCopier:
@@ -61,12 +62,12 @@ class _PartCopier:
         self._from_end = from_end
 
     def copy(self, value: Any, levels: int) -> object:
-        if not isinstance(value, _PLAIN_TYPES):
+        if type(value) not in _PLAIN_TYPES:
             value = msgspec.to_builtins(value, enc_hook=shown)
         self._chars_left -= 1  # This stands for a quote, a bracket or a digit.
         if isinstance(value, str):
             return self._copy_text(value, max(self._chars_left, 0))
-        if not isinstance(value, _CONTAINERS):
+        if type(value) not in _CONTAINERS:
             return value
         if levels == 0:
             return HIDDEN
