@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable
+from datetime import datetime
 from fnmatch import fnmatch
 from typing import Any
 
@@ -137,15 +138,15 @@ def test_compatibility_paths_show_a_job_only_to_a_token_that_may_read_it(
 
 def test_token_that_may_not_read_jobs_gets_only_its_own_data_back(app: App, closed_site: TestClient, bearer: Bearer):
     @app.task(name="ship", unique="order:{order_id}", debounce="1h")
-    def ship(order_id: int, address: str, pin: float) -> None: ...
+    def ship(order_id: int, address: str, pin: float, at: datetime | None = None) -> None: ...
 
     headers = bearer("operator", scopes=["jobs.enqueue", "dead.resolve"])
-    body = {"task": "ship", "order_id": 7, "address": "mine", "pin": 1.5}
+    body = {"task": "ship", "order_id": 7, "address": "mine", "pin": 1.5, "at": "2030-01-01T00:00:00+00:00"}
     first = closed_site.post("/new-job", json=body, headers={**headers, "idempotency-key": "a"}).json()
-    assert first["payload"] == {"order_id": 7, "address": "mine", "pin": HIDDEN}
+    assert first == closed_site.get(f"/jobs/{first['job_id']}", headers=bearer()).json()
     assert ship.enqueue(7, "Private Road", 2.5).info().args["address"] == "Private Road"
     repeated = closed_site.post("/new-job", json=body, headers={**headers, "idempotency-key": "a"}).json()
-    assert repeated == first
+    assert repeated["payload"] == {"order_id": 7, "address": "mine", "pin": HIDDEN, "at": body["at"]}
 
     dead = str(app.enqueue_by_name("mail.send", {"to": "bad"}, queue="email").id)
     work_off(app)

@@ -168,13 +168,13 @@ class LegacyApi:
             body = self._parse_form({name: str(value) for name, value in (await request.form()).items()})
         task = body.pop("task", None) or self._only_task()
         params = {"task": task, "args": body.pop("payload", body)}
-        idempotency_key = request.headers.get(KEY_HEADER, "")
-        answer = await self._run_operation("jobs.enqueue", visitor, params, idempotency_key)
+        new_id = self._pool.app.ids.job()
+        answer = await self._run_operation("jobs.enqueue", visitor, params, request.headers.get(KEY_HEADER, ""), new_id)
         row = await self._read_job(visitor, answer["id"])
         job = _job_json(row)
         # A unique key may lead to another sender's job. With `debounce` or `rerun`, it also lets another sender replace
-        # the arguments of this one before the request is repeated.
-        is_shared = not answer["created"] or (idempotency_key and options_of(row.options).unique)
+        # the arguments of this one before the request is repeated with its idempotency key.
+        is_shared = not answer["created"] or (row.id != new_id and options_of(row.options).unique)
         if is_shared and not _may_any(visitor, "jobs.show", "jobs.list"):
             sent = msgspec.json.decode(msgspec.json.encode(params["args"], enc_hook=json_hook))
             job |= {"payload": redact_data(sent), "claimed_by": None, "completed_by": None}
@@ -224,10 +224,12 @@ class LegacyApi:
     async def _authorize(self, request: Request, name: str) -> Visitor:
         return await self._auth.authorize(request, BY_NAME[name])
 
-    async def _run_operation(self, name: str, visitor: Visitor, params: Mapping[str, Any], key: str = "") -> Any:
+    async def _run_operation(
+        self, name: str, visitor: Visitor, params: Mapping[str, Any], key: str = "", job_id: bytes = b""
+    ) -> Any:
         operation: AnyOperation = BY_NAME[name]
         _, body = await perform.perform(
-            self._pool, operation, visitor, convert_input(params, operation.input_type), key=key
+            self._pool, operation, visitor, convert_input(params, operation.input_type), key=key, job_id=job_id
         )
         return msgspec.json.decode(body)
 

@@ -38,15 +38,24 @@ KEY_LOCK_US = 2 * WRITE_TIMEOUT_US
 
 
 async def perform(
-    pool: RequestPool, operation: AnyOperation, visitor: Visitor, params: Input, *, reason: str = "", key: str = ""
+    pool: RequestPool,
+    operation: AnyOperation,
+    visitor: Visitor,
+    params: Input,
+    *,
+    reason: str = "",
+    key: str = "",
+    job_id: bytes = b"",
 ) -> tuple[int, bytes]:
     """Run an API operation, and return the HTTP status and the JSON body of its result.
 
     `key` is the request's idempotency key, if any. If the same user repeats a request with that key, the operation does
-    not run again, and the first response is returned. Raises HttpProblem, and any error of the operation.
+    not run again, and the first response is returned. `job_id` chooses the id of a job that the operation creates.
+
+    Raises HttpProblem, and any error of the operation.
     """
     check_permission(operation, visitor)
-    job_id = pool.app.ids.job()
+    job_id = job_id or pool.app.ids.job()
 
     def work(store: Store) -> tuple[int, bytes]:
         def run(new_job_id: bytes) -> bytes:
