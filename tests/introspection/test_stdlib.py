@@ -6,9 +6,11 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 
 from relet.introspection.stdlib import (
     executor_threads,
+    is_pool_terminated,
     raw_environment,
     set_exit_code,
     signal_handlers,
@@ -56,6 +58,13 @@ def test_fork_server_and_resource_tracker_are_found():
 def test_thread_of_an_executor_is_recognized():
     with ThreadPoolExecutor() as pool:
         assert pool.submit(threading.current_thread).result() in executor_threads()
+
+
+def test_terminated_pool_is_recognized():
+    with ThreadPool(1) as pool:
+        assert not is_pool_terminated(pool)
+    pool.join()
+    assert is_pool_terminated(pool)
 
 
 def test_shortcuts_agree_with_the_public_functions():

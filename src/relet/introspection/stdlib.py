@@ -53,6 +53,11 @@ def multiprocessing_helpers() -> set[int]:
     return {pid for pid in pids if pid is not None}
 
 
+def is_pool_terminated(pool: object) -> bool:
+    """Return whether a `multiprocessing.Pool` has been terminated, or its `with` block has been left."""
+    return getattr(pool, "_state", "TERMINATE") == "TERMINATE"
+
+
 def set_exit_code(process: Any, code: int) -> None:
     """Make a `Popen` regard its process as ended, so that it neither waits for it nor warns that it still runs."""
     process.returncode = code
