@@ -31,7 +31,7 @@ WORKERS_SUFFIX = ".workers"
 
 
 def main(record: Path) -> None:
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)
     while os.read(0, 64):
         pass

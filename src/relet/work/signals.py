@@ -20,6 +20,7 @@ from relet.runtime.clock import SECOND, Clock, SystemClock
 from relet.runtime.platform.greenlets import was_patched_too_late
 from relet.runtime.threads import Thread
 from relet.work.system import announcement
+from relet.work.system.fork_safety import DefaultSigtermInForks
 
 FOREVER = timedelta(microseconds=MAX_US)
 
@@ -96,6 +97,7 @@ class WorkerLifecycle:
         self._pending_actions: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self._workers: list[Stoppable] = []
         self._paused = False
+        self._default_sigterm: DefaultSigtermInForks | None = None
         self._clock = clock or SystemClock()
         self._forwarded_until: int | None = None
         self.shutdown_requests = 0
@@ -115,9 +117,10 @@ class WorkerLifecycle:
         for name, action in actions.items():
             number = getattr(signal, name, None)  # Not every platform has every signal.
             if number is not None and not (only_if_default and signal.getsignal(number) is not signal.SIG_DFL):
-                previous[number] = signal.signal(
-                    number, signal.SIG_IGN if action is None else self._handler_for(action)
-                )
+                handler = signal.SIG_IGN if action is None else self._handler_for(action)
+                previous[number] = signal.signal(number, handler)
+                if number == signal.SIGTERM:
+                    self._default_sigterm = DefaultSigtermInForks.instead_of(handler)
         return previous
 
     def _handler_for(self, action: Callable[[], None]) -> Callable[[int, FrameType | None], None]:

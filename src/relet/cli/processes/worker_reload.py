@@ -13,7 +13,7 @@ from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.errors import UsageError
 from relet.runtime.clock import MS, SystemClock, pause
-from relet.runtime.platform.processes import refusal
+from relet.runtime.platform.processes import refusal, survive_sigusr1
 from relet.runtime.threads import Thread
 
 CHECK_INTERVAL_US = 100 * MS
@@ -38,6 +38,7 @@ class _Reloader:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._on_signal)
+        survive_sigusr1()
         Thread(target=self._watch, name="relet-watch", daemon=True).start()
         status = 0
         while not self._is_stopping:

@@ -1,11 +1,13 @@
-"""Portable helpers for processes: register fork hooks, wait for Ctrl-C, and report features that Windows cannot
-support.
+"""Portable helpers for processes: register fork hooks, survive SIGUSR1, wait for Ctrl-C, and report features that
+Windows cannot support.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+import signal
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from threading import Event
 
 HAS_POSIX_PROCESSES = hasattr(os, "fork")
@@ -24,6 +26,28 @@ def register_at_fork(**hooks: Callable[[], object]) -> None:
     """Call `os.register_at_fork`, or do nothing on a system that cannot fork."""
     if HAS_POSIX_PROCESSES:
         os.register_at_fork(**hooks)
+
+
+def survive_sigusr1() -> None:
+    """Make SIGUSR1 harmless, unless the application handles it. Log rotation may send it to a whole service.
+
+    This installs a handler that does nothing. An ignored signal would stay ignored in every program that a task starts,
+    and `xvfb-run` would wait for it forever.
+    """
+    if HAS_POSIX_PROCESSES and signal.getsignal(signal.SIGUSR1) in (signal.SIG_DFL, signal.SIG_IGN):
+        signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
+        signal.siginterrupt(signal.SIGUSR1, False)  # Native code may not expect an interrupted system call.
+
+
+@contextmanager
+def sigusr1_blocked() -> Generator[None]:
+    """Block SIGUSR1 in a helper process that this block starts, so that the signal cannot kill it during its imports."""
+    was_blocked = signal.SIGUSR1 in signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})
+    try:
+        yield
+    finally:
+        if not was_blocked:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGUSR1})
 
 
 def wait_interruptibly(event: Event) -> None:

@@ -56,11 +56,21 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
             run_child(child_fd)
         sys.exit()
     os.close(child_fd)
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         # Ignore termination signals, because this process must kill the job's processes if the worker dies.
         # It notices the worker's death when the worker's socket closes.
         signal.signal(number, signal.SIG_IGN)
     os._exit(supervise(child, guard_fd))
+
+
+def survive_sigusr1() -> None:
+    """Do what the function of this name in `runtime/platform/processes.py` does, and end the worker's block of the signal.
+
+    The child inherits the handler, and so do a fork server and its children.
+    """
+    signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
+    signal.siginterrupt(signal.SIGUSR1, False)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGUSR1})
 
 
 def serve(child_fd: int) -> None:
@@ -225,4 +235,5 @@ def prctl(option: int, value: int) -> None:
 
 
 if __name__ == "__main__":
+    survive_sigusr1()
     main(int(sys.argv[1]), int(sys.argv[2]), serve)

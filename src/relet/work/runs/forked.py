@@ -17,7 +17,7 @@ from relet.context import current
 from relet.errors import UsageError
 from relet.formats.redact import print_redacted
 from relet.work.runs.run import Run
-from relet.work.system.fork_safety import DieWithParent, at_fork, flush_output
+from relet.work.system.fork_safety import DefaultSigtermInForks, DieWithParent, at_fork, flush_output
 
 OUTCOME_METHODS = ("returned", "raised", "outcome_if_stopped", "record_pass", "conclude", "settle")
 """The methods of `Run` that handle a job's outcome after the task's function has finished.
@@ -31,12 +31,15 @@ class ForkHandlers:
     """The handlers that run when a worker's process forks.
 
     They keep the forked process from saving job results, logs or progress. If a task called `fork()`, they also make
-    the forked process die when the worker does.
+    the forked process die when the worker does, and at SIGTERM.
     """
 
     def __init__(self, runs: Callable[[], Iterable[Run]]) -> None:
         self._runs = runs
         self._bond = DieWithParent()
+        # An embedded worker's host, such as a web server, has its own handler. The host's own forks must keep that.
+        pid = os.getpid()
+        self._default_sigterm = DefaultSigtermInForks(lambda: os.getpid() == pid and _in_a_task())
         at_fork(before=self._before_fork, in_child=self._after_fork_in_child)
 
     def _before_fork(self) -> None:

@@ -100,28 +100,38 @@ def _die_when_closed(reading: int) -> None:
             os._exit(1)
 
 
-class ParentOnlySignal:
-    """A signal handler that applies only to this process. Forked children get the default handler back."""
+class DefaultSigtermInForks:
+    """Restores the default action of SIGTERM in forked children, for as long as this object is alive.
 
-    def __init__(self, number: signal.Signals, handler: Callable[..., object]) -> None:
-        self._number = number
-        self._handler = handler
+    `multiprocessing` ends its processes with that signal and waits for them, so an inherited handler would hang a task.
+    """
+
+    def __init__(self, applies: Callable[[], bool]) -> None:
+        """`applies` is called before each fork, in the forking thread. If it returns False, the handler is kept."""
+        self._applies = applies
         self._masks: dict[int, set[signal.Signals | int]] = {}
         """The signal mask to restore after a fork, for each thread that is forking right now.
 
         The signal is blocked during a fork, so that the child process cannot receive it before removing the parent's
         handler.
         """
-        signal.signal(number, handler)
         at_fork(before=self._block, after=self._unblock, in_child=self._reset_in_child)
 
+    @classmethod
+    def instead_of(cls, handler: object) -> DefaultSigtermInForks:
+        """Keep this handler from all forks. A handler that a task has installed in its place is inherited as usual."""
+        return cls(lambda: signal.getsignal(signal.SIGTERM) == handler)
+
     def _block(self) -> None:
-        self._masks[get_ident()] = signal.pthread_sigmask(signal.SIG_BLOCK, {self._number})
+        if self._applies():
+            self._masks[get_ident()] = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 
     def _unblock(self) -> None:
-        signal.pthread_sigmask(signal.SIG_SETMASK, self._masks.pop(get_ident()))
+        if (mask := self._masks.pop(get_ident(), None)) is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _reset_in_child(self) -> None:
-        if signal.getsignal(self._number) == self._handler:
-            signal.signal(self._number, signal.SIG_DFL)
+        if get_ident() in self._masks:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
         self._unblock()
+        self._masks.clear()  # The other threads do not exist here, and new ones may get their ids.
