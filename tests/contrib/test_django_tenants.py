@@ -1,10 +1,12 @@
 """Test a worker of a Django project that has one PostgreSQL schema for each customer."""
 
+import json
 from pathlib import Path
 
 import pytest
 
 from tests.contrib.programs import Folder
+from tests.docs.pages import ROOT, blocks_of
 
 PROGRAM = """
 import sys, django, django.conf
@@ -42,3 +44,30 @@ def test_job_does_not_inherit_the_django_tenants_schema_of_the_previous_job(
 ) -> None:
     output = Folder(tmp_path).python("-c", PROGRAM, migrated_pg_url)
     assert "['public -> a, public', 'public -> b, public']" in output
+
+
+# ── The hooks of the guide ──
+
+MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/django.md")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("store", ["separate file", "same database"])
+def test_async_code_enqueues_for_its_own_tenant(tmp_path: Path, new_migrated_pg_url: str, store: str) -> None:
+    store_url = f"sqlite:///{tmp_path}/jobs.db" if store == "separate file" else new_migrated_pg_url
+    (tmp_path / "customers").mkdir()
+    for name in ("customers/hooks.py", "customers/tasks.py"):
+        (tmp_path / name).write_text(MANUAL[name])
+    program = (Path(__file__).parent / "django_tenants_site.py").read_text()
+
+    output = Folder(tmp_path).python("-c", program, new_migrated_pg_url, store_url)
+
+    seen = json.loads(next(line for line in output.splitlines() if line.startswith("{")))
+    ways = ("aenqueue", "aenqueue_many", "chain", "batch", "app.transaction", "job of a job")
+    for tenant in ("acme", "beta"):
+        assert seen[tenant] == dict.fromkeys(ways, tenant) | {"schema_context": "other"}
+    assert seen["chosen in a job"] == ["other", "other"]
+    assert seen["groups"] == {"acme": ["for acme"], "beta": ["for beta"], "other": [], "public": []}
+    assert seen["blocked"] == "public", "the hooks cannot wait for a thread that waits for the enqueue"
+    assert seen["hooks"] == ["ended", "saw UniqueConflict"]
+    assert "Traceback" not in output

@@ -53,6 +53,7 @@ from relet.store.external_tx.django import (
     open_atomic_block,
     run_in_orm_thread,
 )
+from relet.store.external_tx.django_tenants import InTenantThread
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.outbox import OutboxTransactions
 from relet.store.external_tx.transactions import Transactions, kind_of
@@ -337,7 +338,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     async def _awrite_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
     ) -> list[Enqueued]:
-        with self._around_write(jobs) as (jobs, created):
+        async with InTenantThread(self._around_write(jobs), enabled=bool(self._hooks.enqueues)) as (jobs, created):
             try:
                 if tx is not None:
                     answers = await self._transaction_writer.aenqueue(tx, jobs, batches)

@@ -52,7 +52,7 @@ def has_django() -> bool:
     return conf is not None and "django.db" in sys.modules and conf.settings.configured
 
 
-def _used_connections() -> list[Any]:
+def used_connections() -> list[Any]:
     """Return the Django connections that this thread has used. Before Django 4.1, return all of them."""
     connections = sys.modules["django.db"].connections
     return connections.all(initialized_only=True) if sys.modules["django"].VERSION >= (4, 1) else connections.all()
@@ -107,7 +107,7 @@ def open_atomic_block() -> str | None:
     """
     if not has_django():
         return None
-    for wrapper in _used_connections():
+    for wrapper in used_connections():
         if any(not is_test_case_block(block) for block in getattr(wrapper, "atomic_blocks", ())):
             return wrapper.alias
     return None
@@ -116,7 +116,7 @@ def open_atomic_block() -> str | None:
 def uncommitted_database() -> str | None:
     """Return the alias of a database on which the running task is in `atomic()`, or has written with autocommit off."""
     outer = _OUTER_BLOCKS.get()
-    for wrapper in _used_connections() if has_django() else ():
+    for wrapper in used_connections() if has_django() else ():
         is_manual = wrapper.connection is not None and not (wrapper.autocommit or wrapper.in_atomic_block)
         blocks = getattr(wrapper, "atomic_blocks", ())
         if any(block not in outer for block in blocks) or (is_manual and _has_written(wrapper)):
@@ -126,7 +126,7 @@ def uncommitted_database() -> str | None:
 
 def ignore_open_blocks() -> Generator[None]:
     """A run hook for a task in its caller's thread, as in a test. The caller's `atomic()` blocks are not the task's."""
-    _OUTER_BLOCKS.set([block for wrapper in _used_connections() for block in getattr(wrapper, "atomic_blocks", ())])
+    _OUTER_BLOCKS.set([block for wrapper in used_connections() for block in getattr(wrapper, "atomic_blocks", ())])
     yield
 
 
@@ -155,7 +155,7 @@ class OrmConnections:
 
     def add_current_thread(self) -> None:
         """Record the connections of the calling thread."""
-        for wrapper in _used_connections():
+        for wrapper in used_connections():
             self._add(wrapper)
         self._unknown_threads.discard(current_thread())
 
@@ -190,8 +190,8 @@ async def has_orm_transaction(
     With `anywhere`, an `atomic()` block on any other database counts too. So does a transaction that `find_outbox`
     returns.
 
-    The check has to run in the separate thread that Django uses for async ORM calls. If that thread is blocked, it may
-    be waiting for this very code, and waiting for it would deadlock. The result is then False.
+    The check has to run in the separate thread that Django uses for async ORM calls. If that thread is not available,
+    the result is False.
     """
     import asyncio
 
@@ -213,18 +213,31 @@ async def has_orm_transaction(
         for wrapper in sys.modules["django.db"].connections.all()
     ):
         return False
+    return await try_in_orm_thread(find, otherwise=lambda: None) is not None
+
+
+async def try_in_orm_thread(call: Callable[[], T], *, otherwise: Callable[[], T]) -> T:
+    """Run `call` in the thread for this async code's ORM calls. If that is not available, run `otherwise` here instead.
+
+    The thread exits with its Django request. If it is blocked, it may be waiting for this very code, so waiting for it
+    could deadlock.
+    """
+    import asyncio
+
+    loop = asyncio.get_running_loop()
     if orm_is_blocked(loop):
-        return False
-    check = loop.create_task(run_in_orm_thread(find))
+        return otherwise()
+    decided = threading.Lock()  # The first thread to take this lock makes its call.
+    in_thread = loop.create_task(run_in_orm_thread(lambda: call() if decided.acquire(blocking=False) else None))
     try:
-        while not (await asyncio.wait([check], timeout=_BLOCKED_POLL_S))[0]:
-            if orm_is_blocked(loop) and not check.done():
-                return False
-        return check.result() is not None
-    except RuntimeError:  # The Django request has ended, and the thread for its ORM calls has exited.
-        return False
+        while not (await asyncio.wait([in_thread], timeout=_BLOCKED_POLL_S))[0]:
+            if orm_is_blocked(loop) and decided.acquire(blocking=False):
+                return otherwise()
+        if in_thread.exception() is not None and decided.acquire(blocking=False):
+            return otherwise()
+        return cast("T", in_thread.result())
     finally:
-        check.cancel()
+        in_thread.cancel()
 
 
 async def run_in_orm_thread(call: Callable[[], T]) -> T:

@@ -21,6 +21,7 @@ from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
 from relet.runtime.clock import SECOND, derived_id, time_of_id
+from relet.store.external_tx.django_tenants import InTenantThread
 from relet.store.port.flows import StepRecord, WriteMode
 from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
@@ -130,7 +131,10 @@ async def _save_with_jobs(
     flow: Recorder, records: Sequence[StepRecord], jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
 ) -> None:
     """Save these flow steps and enqueue their jobs in one transaction, inside the app's enqueue hooks."""
-    with run_enqueue_hooks(flow.step_factory.app._hooks.enqueues, jobs) as (jobs, created):
+    hooks = flow.step_factory.app._hooks.enqueues
+    is_async = flow.run.task.is_async  # A plain flow has no event loop, and makes its ORM calls itself.
+    async with InTenantThread(run_enqueue_hooks(hooks, jobs), enabled=is_async and bool(hooks and jobs)) as entered:
+        jobs, created = entered
         await flow.save_separately(records, jobs, batches)
         for record in records:
             row = flow.journal.rows[record.row.name, record.row.key]
