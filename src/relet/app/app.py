@@ -507,6 +507,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
 
         Raises SettingsError for an invalid setting, and UsageError for `burst`, which only the command offers.
         """
+        from relet.app.decimal_context import check_decimal_context
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers
         from relet.work.worker import Worker
@@ -525,6 +526,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
             worker = Worker(self, self.settings, emit=emit, **given)
         declared = {"default", *self._declared_queues, *(task._spec.queue for task in self.tasks.copy().values())}
         self._option_warnings.check_served_queues(worker.settings.queues, declared)
+        check_decimal_context(self.tasks.copy().values(), self._option_warnings)
         return worker
 
     def run(self, **given: Any) -> None:

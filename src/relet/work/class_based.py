@@ -26,6 +26,7 @@ from string import Formatter
 from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
+from relet.app.decimal_context import check_decimal_context
 from relet.app.tasks.atomic import is_atomic_attribute
 from relet.app.tasks.declare import import_path
 from relet.app.tasks.limit import Limit
@@ -136,6 +137,7 @@ class ProcessingWorker:
         heartbeat_us = min(lease_us * extension_threshold_percent // 100, longest_heartbeat(lease_us))
         poll_us = min(to_us(poll, name="poll"), lease_us // 4)
         self._task = _task_of(app, self)
+        check_decimal_context([self._task], app._option_warnings)
         self._worker = Worker(
             _SingleTaskApp(app, self._task),
             app.settings,
