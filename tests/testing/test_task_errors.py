@@ -146,6 +146,8 @@ def test_argument_overrides_the_setting(app: App, caplog: pytest.LogCaptureFixtu
         relet_test(app, errors=True)
 
 
+PLUGINS = ["--disable-plugin-autoload", "-p", "xdist", "-p", "relet.contrib.pytest_plugin"]
+PYTEST = [sys.executable, "-m", "pytest", "-q", "-W", "error", *PLUGINS]
 THEIR_TEST = """
 from datetime import UTC, datetime
 from relet import App
@@ -166,13 +168,46 @@ def test_connect(relet_test):
 @pytest.mark.parametrize("processes", ["0", "1"])
 def test_pytest_lists_the_error_of_a_passing_test(tmp_path: Path, processes: str) -> None:
     (tmp_path / "test_theirs.py").write_text(THEIR_TEST)
-    plugins = ["--disable-plugin-autoload", "-p", "xdist", "-p", "relet.contrib.pytest_plugin"]
-    command = [sys.executable, "-m", "pytest", "-q", "-W", "error", *plugins, "-n", processes]
+    command = [*PYTEST, "-n", processes]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.count("test_theirs.py::test_connect\ntask test_theirs.connect failed:\nTraceback") == 1
     assert "hunter2" not in done.stdout
     (tmp_path / "pyproject.toml").write_text('[tool.relet]\ntest_errors = "raise"')
     assert b"1 failed" in subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).stdout
+
+
+THEIR_FLOW_TEST = """
+import pytest
+from relet import App, Flow
+app = App()
+
+@app.task
+def mail() -> None: ...
+
+@app.task
+def welcome(flow: Flow) -> None:
+    mail.enqueue()
+    flow.sleep("1d")
+
+@pytest.mark.parametrize("errors", ["raise", "ignore"])
+def test_welcome(relet_test, errors):
+    t = relet_test(app, errors=errors)
+    welcome.enqueue(), welcome.enqueue()
+    t.run_until_idle(skip_ahead=True)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("processes", ["0", "1"])
+def test_pytest_lists_an_enqueue_outside_a_step_and_the_test_passes(tmp_path: Path, processes: str) -> None:
+    (tmp_path / "test_theirs.py").write_text(THEIR_FLOW_TEST)
+    done = subprocess.run([*PYTEST, "-n", processes], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout.partition("warnings about Relet tasks")[2].splitlines()[1:3] == [
+        "test_theirs.py::test_welcome[raise]",
+        "test_theirs.py::test_welcome[ignore]",
+    ]
+    assert done.stdout.count("test_theirs.welcome: This flow enqueues test_theirs.mail outside a step") == 1
+    assert "errors in Relet tasks" not in done.stdout
 
 
 @pytest.mark.parametrize("starts_now", [False, True])

@@ -77,8 +77,9 @@ class EventMixin(EnqueueMixin):
         name = checked_name(event, "The name of an event")
         if (run := RUNNING.get(None)) is not None and run.between_steps is not None and key is None:
             run.between_steps.warn_once(
+                "emit",
                 f"This flow emits {name!r} outside a step, so it sends the event again each time it resumes. Emit it in "
-                "a step, with idempotency_key=relet.current().idempotency_key."
+                "a step, with idempotency_key=relet.current().idempotency_key.",
             )
         text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
         event_id = self.ids.job() if key is None else _id_for_key(name, key)

@@ -640,8 +640,9 @@ def after_running_job(jobs: Sequence[NewJob], tasks: Mapping[str, AnyTask], warn
     run = RUNNING.get(None)
     if run is not None and run.between_steps is not None and jobs:
         run.between_steps.warn_once(
+            f"enqueue of {jobs[0].task}",
             f"This flow enqueues {jobs[0].task} outside a step, so it enqueues another job each time it resumes. To "
-            "enqueue the job once, write flow.start(task.call(…))."
+            "enqueue the job once, write flow.start(task.call(…)).",
         )
     if run is None or all(job.options.unique is None for job in jobs):
         return jobs

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from relet.errors import Refused, UsageError
+from relet.formats.redact import redact
 from relet.introspection.django import is_django_in_tests
 from relet.introspection.test_runners import is_unittest_on_stack, is_unittest_running
 from relet.job.state import State
@@ -47,6 +48,12 @@ def are_tests_over() -> bool:
     real store.
     """
     return _PLUGIN not in sys.modules and not is_django_in_tests() and not is_unittest_on_stack()
+
+
+def add_warning_to_test_summary(cause: str, text: str) -> None:
+    """List a warning at the end of pytest's output, once for each `cause`. Do nothing outside pytest."""
+    if (plugin := sys.modules.get(_PLUGIN)) and plugin.SESSIONS:
+        plugin.TASK_WARNINGS.append((cause, redact(text)))
 
 
 def is_program_store(url: str, source: str, folder: Path | None) -> bool:

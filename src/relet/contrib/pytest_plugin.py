@@ -10,7 +10,7 @@ def test_an_order_is_charged(relet_test):
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -41,31 +41,57 @@ SESSIONS: list[object] = []
 TASK_ERRORS: list[tuple[str, str]] = []
 """The cause and the traceback of each exception that a harness has reported in the current phase of a test."""
 
+TASK_WARNINGS: list[tuple[str, str]] = []
+"""The cause and the text of each warning about a task's code in the current phase of a test. None fails a test."""
+
 MAX_LISTED_TESTS = 3
 
 
-class TaskErrorSummary:
-    """Lists the exceptions of tasks at the end of a session, because pytest hides the log of a test that passes."""
+class _Section:
+    """One section of the summary. It shows each cause once, below the tests in which it occurred."""
 
-    def __init__(self) -> None:
+    def __init__(self, title: str, *advice: str) -> None:
+        self._title = title
+        self._advice = advice
         self._by_cause: dict[str, tuple[str, list[str]]] = {}
 
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        for cause, text in getattr(report, "relet_errors", ()):
+    def add(self, test: str, entries: Iterable[tuple[str, str]]) -> None:
+        for cause, text in entries:
             _, tests = self._by_cause.setdefault(cause, (text, []))
-            tests.append(report.nodeid)
+            if test not in tests[-1:]:
+                tests.append(test)
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+    def write(self, terminal: Any) -> None:
         if not self._by_cause:
             return
-        terminalreporter.section("errors in Relet tasks", yellow=True)
+        terminal.section(self._title, yellow=True)
         for text, tests in self._by_cause.values():
-            terminalreporter.line("\n".join(tests[:MAX_LISTED_TESTS]), bold=True)
+            terminal.line("\n".join(tests[:MAX_LISTED_TESTS]), bold=True)
             if len(tests) > MAX_LISTED_TESTS:
-                terminalreporter.line(f"and {len(tests) - MAX_LISTED_TESTS} more")
-            terminalreporter.line(f"{text.rstrip()}\n")
-        terminalreporter.line('To fail such tests, set test_errors = "raise" under [tool.relet] in pyproject.toml.')
-        terminalreporter.line('If a test expects its error, write relet_test(app, errors="ignore").')
+                terminal.line(f"and {len(tests) - MAX_LISTED_TESTS} more")
+            terminal.line(f"{text.rstrip()}\n")
+        for line in self._advice:
+            terminal.line(line)
+
+
+class TaskErrorSummary:
+    """Lists the exceptions and warnings of tasks at the end of a session, because pytest hides a passing test's log."""
+
+    def __init__(self) -> None:
+        self._warnings = _Section("warnings about Relet tasks")
+        self._errors = _Section(
+            "errors in Relet tasks",
+            'To fail such tests, set test_errors = "raise" under [tool.relet] in pyproject.toml.',
+            'If a test expects its error, write relet_test(app, errors="ignore").',
+        )
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._warnings.add(report.nodeid, getattr(report, "relet_warnings", ()))
+        self._errors.add(report.nodeid, getattr(report, "relet_errors", ()))
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        self._warnings.write(terminalreporter)
+        self._errors.write(terminalreporter)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -75,11 +101,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport() -> Generator[None, Any]:
-    """Attach the exceptions to the test's report, with which xdist sends them to the main process."""
+    """Attach the exceptions and warnings to the test's report, with which xdist sends them to the main process."""
     outcome = yield
-    if TASK_ERRORS and outcome.excinfo is None:
-        outcome.get_result().relet_errors = TASK_ERRORS.copy()
-        TASK_ERRORS.clear()
+    for attribute, entries in (("relet_errors", TASK_ERRORS), ("relet_warnings", TASK_WARNINGS)):
+        if entries and outcome.excinfo is None:
+            setattr(outcome.get_result(), attribute, entries.copy())
+            entries.clear()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -166,6 +166,25 @@ def test_flow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: H
     assert ["enqueues mail outside a step" in line for line in warnings_of(job)] == ([] if in_step else [True])
 
 
+def test_worker_logs_each_mistake_outside_a_step_once(app: App, t: Harness, caplog: pytest.LogCaptureFixture):
+    mail = app.task(name="mail")(lambda: None)
+
+    @app.task(name="onboard")
+    def onboard(flow: Flow, user: int) -> None:
+        mail.enqueue()
+        app.emit(f"joined:{user}")
+        flow.sleep("1d")
+
+    jobs = [onboard.enqueue(user) for user in range(3)]
+    t.run_until_idle(skip_ahead=True)
+
+    assert [len(warnings_of(job)) for job in jobs] == [2, 2, 2]
+    assert [line.partition(" outside a step")[0] for line in caplog.messages if "outside a step" in line] == [
+        "onboard: This flow enqueues mail",
+        "onboard: This flow emits 'joined:0'",
+    ]
+
+
 @one_engine
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("in_step", "key", "warnings"), [(False, None, 1), (True, None, 0), (False, "once", 0)])

@@ -27,11 +27,12 @@ class ReplayedCode(Protocol):
         """
         ...
 
-    def warn_once(self, message: str) -> None:
-        """Add a warning to the flow's log, unless it would be a repeat.
+    def warn_once(self, mistake: str, message: str) -> None:
+        """Add a warning about the flow's code to the job's log, unless it would be a repeat.
 
         It is a repeat if this run has already logged it, or if the flow has resumed and is replaying code that it ran
-        before.
+        before. The worker's log and pytest's summary get it once for each task and `mistake`, which must therefore
+        contain none of the job's data.
         """
         ...
 
