@@ -35,6 +35,17 @@ with app.worker():
     while not stop.wait(0.1):
         pass
 """
+CELERY_APP = f"""
+from relet.contrib.celery import Celery
+from {tasks.__name__} import signals
+
+app = Celery("shop", broker="memory://", backend="relet")
+app.conf.worker_pool = "POOL"
+
+@app.task
+def report():
+    print("signals:", signals())
+"""
 AS_IN_A_SCRIPT = [-signal.SIGTERM, "trapped"]
 EXECUTORS = (tasks.in_thread, tasks.on_loop, tasks.in_child, tasks.in_forked_child)
 
@@ -76,6 +87,13 @@ def results(*of: AnyTask) -> list[object]:
 def test_processes_of_a_task_get_default_signals_in_each_executor(service: Service, fork_children: str) -> None:
     with service.worker(RELET_FORK_CHILDREN=fork_children):
         assert results(*EXECUTORS, tasks.in_own_thread) == [AS_IN_A_SCRIPT] * 5
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_processes_of_a_celery_task_get_default_signals(service: Service, pool: str) -> None:
+    (service.path / "shop.py").write_text(CELERY_APP.replace("POOL", pool))
+    service.python("-c", "import shop; shop.report.delay()")
+    assert f"signals: {AS_IN_A_SCRIPT}" in service.python(*WORKER[:-1], "shop", "--burst")
 
 
 def test_forks_get_default_sigterm_under_app_run(service: Service) -> None:
