@@ -103,10 +103,12 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_makereport() -> Generator[None, Any]:
     """Attach the exceptions and warnings to the test's report, with which xdist sends them to the main process."""
     outcome = yield
-    for attribute, entries in (("relet_errors", TASK_ERRORS), ("relet_warnings", TASK_WARNINGS)):
-        if entries and outcome.excinfo is None:
-            setattr(outcome.get_result(), attribute, entries.copy())
-            entries.clear()
+    if TASK_ERRORS and outcome.excinfo is None:
+        outcome.get_result().relet_errors = TASK_ERRORS.copy()
+        TASK_ERRORS.clear()
+    if TASK_WARNINGS and outcome.excinfo is None:
+        outcome.get_result().relet_warnings = TASK_WARNINGS.copy()
+        TASK_WARNINGS.clear()
 
 
 @pytest.hookimpl(tryfirst=True)

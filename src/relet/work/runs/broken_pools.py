@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from threading import Event
 
 from relet.introspection.heap import live_instances
@@ -43,9 +44,11 @@ def limit_wait_for_pools_at_exit() -> None:
 
     Python terminates each pool at exit. That waits forever for a lock if an idle process was killed while holding it.
     """
-    if pools := sys.modules.get("multiprocessing.pool"):
+    if (pools := sys.modules.get("multiprocessing.pool")) is None:
+        return
+    with suppress(Exception):  # The worker must stop even if no thread can start, or if a test has mocked the class.
         for pool in live_instances(pools.Pool):
-            if not is_pool_terminated(pool):
+            if not (isinstance(pool, pools.ThreadPool) or is_pool_terminated(pool)):
                 _call_briefly_at_exit(pool.terminate)
 
 
