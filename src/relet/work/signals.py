@@ -21,6 +21,7 @@ from relet.runtime.platform.greenlets import was_patched_too_late
 from relet.runtime.threads import Thread
 from relet.work.system import announcement
 from relet.work.system.fork_safety import DefaultSigtermInForks
+from relet.work.system.pool_exit import limit_wait_for_pools_at_exit
 
 FOREVER = timedelta(microseconds=MAX_US)
 
@@ -135,6 +136,7 @@ class WorkerLifecycle:
         while self._workers or self._paused:
             with suppress(Empty):
                 self._pending_actions.get(timeout=SIGNAL_POLL_S)()
+        limit_wait_for_pools_at_exit()
 
     def end(self) -> None:
         """Shut down, more forcefully with each call.
