@@ -4,6 +4,7 @@ import json
 import random
 import string
 import tracemalloc
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pprint import pformat
 from typing import Any, NamedTuple
@@ -31,7 +32,9 @@ TEXTS = (
     "password: hunter\npwd = {}",
     "pwd='{0} {0}'",
     'pwd="{0}\\"{0} {0}"',
+    'pwd="{0}\\\\" token="{0}"',
     "--password\t{}",
+    "Cookie: a={0}; b={0}",
     "Authorization: Basic {0} {0}",
     "Bearer\t{}",
     "postgresql://ann:{}@db/shop",
@@ -184,3 +187,51 @@ def test_only_the_shown_part_of_a_large_value_is_read() -> None:
 )
 def test_backslash_that_begins_no_escape_changes_nothing(text: str, hidden: str) -> None:
     assert redact(text) == hidden
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        '{"authorization_code": null, "status": "failed"}, ',
+        '{"authorization_id": 17, "status": "failed, and will be tried again later"}, ',
+        "Visit(cookie_consent=True, page='/the/address/of/a/page'), ",
+        "Unexpected token: (\nand some more text about it\n",
+        "Unexpected token: 'x\n" + "some more text about it\n" * 250,
+    ],
+    ids=["null", "number", "repr", "open bracket", "open quote"],
+)
+def test_cut_loses_little_of_a_text_that_only_looks_secret(row: str) -> None:
+    clipped = clip(f"{row * (5_000 // len(row) + 1)}the reason", 4_000)
+    assert len(clipped) > 3_900
+    assert clipped.endswith("the reason")
+
+
+def test_long_log_fields_keep_what_follows_a_flag_with_a_secret_name() -> None:
+    fields = {"charges": [{"id": n, "authorization_code": None} for n in range(400)], "outcome": "declined"}
+    clipped = redact_data(decode_object(storable_fields(fields, LOG_FIELDS_CHARS)))["clipped"]
+    assert len(clipped) > 3_900
+    assert clipped.endswith('"outcome":"declined"}')
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "['This password is too short.', 'This password is too common.']",
+        '["Secret Santa mug", "Kitchen", 0]',
+        "{'cookie_consent': True, 'page': '/'}",
+    ],
+)
+def test_ordinary_text_in_a_printed_list_or_dictionary_stays_visible(text: str) -> None:
+    assert redact(text) == text
+
+
+def test_only_the_stored_part_of_a_dictionary_subclass_is_converted() -> None:
+    converted = []
+
+    class Key:
+        def __repr__(self) -> str:
+            converted.append(self)
+            return "key"
+
+    json_beginning(defaultdict(list, {str(n): Key() for n in range(1_000)}), 100)
+    assert len(converted) < 50

@@ -15,8 +15,8 @@ from relet.formats.redact import HIDDEN, MAX_DEPTH, is_pair, redact, redact_valu
 from relet.formats.secret_finder import beginning, ending
 from relet.formats.textsafe import shown
 
-_CONTAINERS = frozenset[type]((dict, list, tuple))
-_PLAIN_TYPES = _CONTAINERS | {str, int, float, bool, type(None)}
+_CONTAINERS: tuple[type[Any], ...] = (dict, list, tuple)
+_SCALARS = frozenset[type]((str, int, float, bool, type(None)))
 _PAIR_CHARS = 200
 """The least that is kept of each string in a pair, so that the first can still be recognized as a name."""
 
@@ -62,12 +62,12 @@ class _PartCopier:
         self._from_end = from_end
 
     def copy(self, value: Any, levels: int) -> object:
-        if type(value) not in _PLAIN_TYPES:
+        if type(value) not in _SCALARS and not isinstance(value, _CONTAINERS):
             value = msgspec.to_builtins(value, enc_hook=shown)
         self._chars_left -= 1  # This stands for a quote, a bracket or a digit.
         if isinstance(value, str):
             return self._copy_text(value, max(self._chars_left, 0))
-        if type(value) not in _CONTAINERS:
+        if not isinstance(value, _CONTAINERS):
             return value
         if levels == 0:
             return HIDDEN
@@ -81,7 +81,7 @@ class _PartCopier:
         members: list[tuple[object, object]] = []
         for key, member in self._while_room(mapping.items()):
             members.append((key, self.copy(member, levels)))
-            self._chars_left -= len(str(key)) + len('"":')
+            self._chars_left -= len(key if isinstance(key, str) else "") + len('"":')
         return dict(self._in_order(members))
 
     def _copy_text(self, text: str, chars: int) -> str:

@@ -50,12 +50,16 @@ _QUOTED_NAME = re.compile(
 _OPTION = re.compile(r"(?<![\w-])(?P<name>--[A-Za-z][\w-]{0,99})(?P<separator>\s{1,16})(?=[^\s-])")
 AUTH_MODE = re.compile(r"--auth(?:=|\s{1,8})(?:on|off|auto)[.,;:]?(?!\S)")
 """Matches the `--auth` option of `relet web`, which appears in Relet's own messages. Its value is not a secret."""
-_QUOTED = re.compile(r"""(\\*["'])((?:\\{1,8}\1(?![,)}\]])|(?!\1)(?:\\.|.))*)(?:\1|\Z)""", re.DOTALL)
-"""Matches a quoted value. A quote within it has further backslashes, whose number depends on how often it was quoted."""
+_QUOTED = re.compile(r"""(\\*["'])((?:(?!\1)(?:\\.|.))*)(\1|\Z)""", re.DOTALL)
+_REQUOTED = re.compile(r"""(\\*["'])((?:\\{1,8}\1(?![,)}\]])|(?!\1)(?:\\.|.)){0,4000})(\1?)""")
+"""Matches a value that was quoted again, so that a quote within it looks like a backslash before the closing quote."""
+_NEXT_ITEM = re.compile(r""",\s*[\w"'\\\[({-]""")
+_CONSTANT = re.compile(r"(?:null|None|[Tt]rue|[Ff]alse)(?=\s*[,}])")
 _BARE = re.compile(r"""(?:[^\s,;&"'<]|<(?!/)|"[^"\n]*"|'[^'\n]*'|["']\S*|[,;&](?!\s|$|[\w.-]{1,100}\s?[:=]))+""")
 """Matches an unquoted value up to a space, the next pair (`&name=` or `, name:`) or a closing tag."""
 _COUNT = re.compile(r"[0-9][0-9_]{0,12}\b")
 _LINE = re.compile(r"[^\r\n]+")
+_UP_TO_COMMA = re.compile(r"[^,\r\n]+")
 _BRACKET = re.compile(r"""[\[\](){}]|"[^"\n]*"|'[^'\n]*'""")
 """Matches a bracket, or quoted text, whose brackets do not count."""
 _KEY_BLOCK = re.compile(
@@ -111,42 +115,62 @@ class SecretFinder:
             return True
         return any(_contains(words, phrase) for phrase in self._phrases)
 
-    def find(self, text: str) -> list[Secret]:
+    def find(self, text: str, *, is_for_cut: bool = False) -> list[Secret]:
         r"""Return the secrets in `text`. They are in no order, and may overlap.
 
         A `\n` may be a quoted line break, after which a new word begins, or two characters of a password. Text with
         such escapes is therefore read in both ways.
+
+        A value whose end is unclear reaches as far as it might. With `is_for_cut`, it reaches only as far as it probably
+        does, because text that a cut leaves out is lost for good.
         """
-        secrets = list(self._find(text))
+        secrets = list(self._find(text, is_for_cut))
         if "\\" in text and (unescaped := _ESCAPE.sub(_as_whitespace, text)) != text:
-            secrets += self._find(unescaped)
+            secrets += self._find(unescaped, is_for_cut)
         return secrets
 
-    def _find(self, text: str) -> Iterator[Secret]:
+    def _find(self, text: str, is_for_cut: bool) -> Iterator[Secret]:
         yield from url_passwords(text)
         for pattern in (_KEY_BLOCK, _TOKEN, _BEARER):
             for match in pattern.finditer(text):
                 yield Secret(*match.span(1), *match.span())
         if self._prefilter.search(text.lower()):
             for names in (_OPTION, _NAME, _QUOTED_NAME):
-                yield from self._named_values(names, text)
+                yield from self._named_values(names, text, is_for_cut)
 
-    def _named_values(self, names: re.Pattern[str], text: str) -> Iterator[Secret]:
+    def _named_values(self, names: re.Pattern[str], text: str, is_for_cut: bool) -> Iterator[Secret]:
         """Yield each value in `text` whose name suggests a secret, as in `password=hunter2`."""
         done = 0
         for match in names.finditer(text):
             name = match["name"].rstrip("\\")
-            if match.start() < done or not self.hides(name):
+            if match.start() < done or not self.hides(name) or _is_harmless(match):
                 continue
             start = match.end("separator")
-            if AUTH_MODE.match(text, match.start()) or (is_token_count(name) and _COUNT.match(text, start)):
-                continue
-            if quoted := _QUOTED.match(text, start):
+            quoted = _QUOTED.match(text, start)
+            if quoted and (quoted[3] or not is_for_cut):
                 done = quoted.end()
                 yield Secret(*quoted.span(2), match.start(), done)
-            elif (end := _end_of_value(text, start, bool(_WHOLE_LINE.intersection(_words(name))))) > start:
+                if (longer := _REQUOTED.match(text, start)) and longer[3]:
+                    yield Secret(*longer.span(2), match.start(), longer.end())
+                continue
+            whole_line = not _WHOLE_LINE.isdisjoint(_words(name))
+            if (end := (_probable_end if is_for_cut else _end_of_value)(text, start, whole_line)) > start:
                 done = end
                 yield Secret(start, end, match.start(), end)
+
+
+def _is_harmless(name: re.Match[str]) -> bool:
+    """Return whether the value after a secret's name stays visible, as a count of tokens or a boolean does."""
+    text = name.string
+    start = name.end("separator")
+    if AUTH_MODE.match(text, name.start()) or (is_token_count(name["name"]) and _COUNT.match(text, start)):
+        return True
+    if name.groupdict().get("pair"):  # A sentence, or an item of a longer list, is not the name of the next item.
+        value = _QUOTED.match(text, start)
+        is_sentence = name["name"].count(" ") > 2 or name["name"].endswith(".")
+        return is_sentence or bool(value and _NEXT_ITEM.match(text, value.end()))
+    is_dictionary_key = text[name.start("separator") - 1] in "\"'"
+    return is_dictionary_key and bool(_CONSTANT.match(text, start))
 
 
 _FINDER = SecretFinder()
@@ -178,7 +202,7 @@ def _contexts_around(text: str, position: int) -> list[tuple[int, int]]:
     if not 0 < position < len(text):
         return []
     offset = max(position - MARGIN_CHARS, 0)
-    secrets = _FINDER.find(text[offset : position + MARGIN_CHARS])
+    secrets = _FINDER.find(text[offset : position + MARGIN_CHARS], is_for_cut=True)
     return [(offset + secret.context_start, offset + secret.context_end) for secret in secrets]
 
 
@@ -222,18 +246,25 @@ def _end_of_value(text: str, start: int, whole_line: bool) -> int:
     if text.startswith(HIDDEN, start):
         return start + len(HIDDEN)
     if text.startswith(("[", "{", "("), start):
-        return _end_of_brackets(text, start)
+        return _end_of_brackets(text, start) or len(text)
     return start + len(_matched(_BARE, text, start))
 
 
-def _end_of_brackets(text: str, start: int) -> int:
-    """Return the position after the bracket that closes the one at `start`, or the end of the text if none does."""
+def _probable_end(text: str, start: int, whole_line: bool) -> int:
+    """Like `_end_of_value`, but end a line at the next field, and take a bracket that is never closed for a word."""
+    if text.startswith(("[", "{", "("), start) and (end := _end_of_brackets(text, start)):
+        return end
+    return start + len(_matched(_UP_TO_COMMA if whole_line else _BARE, text, start))
+
+
+def _end_of_brackets(text: str, start: int) -> int | None:
+    """Return the position after the bracket that closes the one at `start`, or None if none does."""
     depth = 0
     for bracket in _BRACKET.finditer(text, start):
         depth += (bracket[0] in "[({") - (bracket[0] in "])}")
         if depth == 0:
             return bracket.end()
-    return len(text)
+    return None
 
 
 # ── Names ──
