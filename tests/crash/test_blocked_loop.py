@@ -57,30 +57,40 @@ def test_restart_as_advised_moves_the_blocker_to_a_child_and_runs_every_other_jo
 
 
 @pytest.mark.parametrize(
-    ("task", "count"),
-    [
-        (tasks.hang, 1),
-        (tasks.hang_in_wait_for, 1),
-        (tasks.hang_behind_a_decorator, 1),
-        (tasks.hang_in_a_step, 1),
-        (tasks.hang_in_a_chunk, 2),
-    ],
-    ids=["plain", "wait_for", "decorator", "step", "chunk"],
+    "task",
+    [tasks.hang, tasks.hang_in_wait_for, tasks.hang_behind_a_decorator, tasks.hang_in_a_step],
+    ids=["plain", "wait_for", "decorator", "step"],
 )
-def test_job_that_times_out_while_it_blocks_is_retried_in_a_child(harness: Harness, task, count: int) -> None:
+def test_job_that_times_out_while_it_blocks_is_retried_in_a_child(harness: Harness, task) -> None:
     worker = relet_worker(harness)
     innocent = tasks.wait.options(timeout="10m").enqueue(harness.marks_path)
     until(lambda: harness.marks("waits"))
-    jobs = tasks.app.enqueue_many([task.options(timeout="3s").call(harness.marks_path)] * count)
+    job = task.options(timeout="3s").enqueue(harness.marks_path)
 
-    first, *retries = until(lambda: len(marks := harness.marks("blocks")) > count and marks)
+    first, retry, *_ = until(lambda: len(marks := harness.marks("blocks")) > 1 and marks)
 
-    assert first.pid == worker.pid
-    assert worker.pid not in [mark.pid for mark in retries]
-    assert {mark.job for mark in retries} == {str(job.id) for job in jobs}
+    assert first.pid == worker.pid != retry.pid
+    assert retry.job == str(job.id)
     worker.signal(signal.SIGTERM)
     worker.ended()
     assert (harness.row(innocent).state, harness.row(innocent).suspicions) == ("ready", 0)
+
+
+def test_chunk_that_blocks_at_a_restart_is_made_smaller_before_its_items_get_a_child_each(harness: Harness) -> None:
+    jobs = tasks.app.enqueue_many([tasks.hang_in_a_chunk.call(harness.marks_path)] * 2)
+    for number in (1, 2):
+        worker = relet_worker(harness, grace="100ms")
+        assert until(lambda: harness.marks("blocks")[number - 1 :])[0].pid == worker.pid  # noqa: B023  it is called at once
+        worker.signal(signal.SIGTERM)
+        worker.ended()
+        assert [harness.row(job).suspicions for job in jobs] == [number] * 2
+
+    worker = relet_worker(harness)
+
+    in_children = until(lambda: len(marks := harness.marks("blocks")[2:]) == 2 and marks)
+    assert len({worker.pid, *(mark.pid for mark in in_children)}) == 3
+    let_jobs_finish(harness)
+    assert [harness.ended(job).state for job in jobs] == ["succeeded"] * 2
 
 
 def test_embedded_worker_moves_no_job_to_a_child(harness: Harness) -> None:

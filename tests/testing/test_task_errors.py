@@ -190,10 +190,11 @@ def welcome(flow: Flow) -> None:
     flow.sleep("1d")
 
 @pytest.mark.parametrize("errors", ["raise", "ignore"])
-def test_welcome(relet_test, errors):
+def test_welcome(relet_test, errors, caplog):
     t = relet_test(app, errors=errors)
     welcome.enqueue(), welcome.enqueue()
     t.run_until_idle(skip_ahead=True)
+    assert caplog.messages == []
 """
 
 

@@ -16,7 +16,7 @@ from relet.errors import JobFailed
 from relet.settings import Settings
 from tests.contrib.programs import Folder
 from tests.support.sqlite import put_database
-from tests.support.up import Up, alive
+from tests.support.up import Up, alive, python
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import signal_tasks as tasks
 
@@ -142,6 +142,22 @@ def test_sigusr1_kills_no_process_of_a_worker(service: Service, flags: tuple[str
 def test_sigusr1_kills_no_process_of_a_supervisor(service: Service) -> None:
     with Up(service.path, {"worker": {}}, RELET_APP=tasks.__name__, RELET_URL=tasks.app.url, PYTHONPATH=ROOT) as up:
         assert_sigusr1_is_survived(service, up.popen.pid)
+
+
+@pytest.mark.parametrize(
+    "program", [EMBEDDED, f"from {tasks.__name__} import app; app.run()"], ids=["embedded", "app.run"]
+)
+def test_supervisor_lets_the_forks_of_an_embedded_workers_job_finish(service: Service, program: str) -> None:
+    job = tasks.hold_in_executor.enqueue()
+    code = f"import logging; logging.basicConfig(level='INFO')\n{program}"
+    with Up(service.path, {"shop": {"command": python(code)}}, RELET_URL=tasks.app.url, PYTHONPATH=ROOT) as up:
+        service.wait_for("pool")
+        up.signal(signal.SIGTERM)
+        until(lambda: "claiming no new jobs" in up.said)
+        (service.path / "go").touch()
+        up.popen.wait(WAIT_SECONDS)
+    assert [attempt.outcome for attempt in job.attempts] == ["success"]
+    assert not list(service.path.rglob("*.workers"))
 
 
 def assert_runs_again(service: Service, job: Job[None]) -> None:

@@ -50,10 +50,13 @@ def are_tests_over() -> bool:
     return _PLUGIN not in sys.modules and not is_django_in_tests() and not is_unittest_on_stack()
 
 
-def add_warning_to_test_summary(cause: str, text: str) -> None:
-    """List a warning at the end of pytest's output, once for each `cause`. Do nothing outside pytest."""
-    if (plugin := sys.modules.get(_PLUGIN)) and plugin.SESSIONS:
-        plugin.TASK_WARNINGS.append((cause, redact(text)))
+def add_warning_to_test_summary(cause: str, text: str) -> bool:
+    """List a warning at the end of pytest's output, once for each `cause`. Return False outside pytest."""
+    plugin = sys.modules.get(_PLUGIN)
+    if plugin is None or not plugin.SESSIONS:
+        return False
+    plugin.TASK_WARNINGS.append((cause, redact(text)))
+    return True
 
 
 def is_program_store(url: str, source: str, folder: Path | None) -> bool:

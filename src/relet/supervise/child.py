@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from relet.introspection.stdlib import set_exit_code
 from relet.supervise import socket_activation
-from relet.supervise.process_group import members_of, stop_targets
+from relet.supervise.process_group import descendants, members_of, stop_targets
 from relet.supervise.program import Program, ProgramKind
 from relet.work.executors.guard import has_ended, signal_to
 from relet.work.supervised.protocol import VARIABLE, Order
@@ -134,8 +134,12 @@ class SlotProcess:
         members = members_of(self.pid)
         workers = self._workers_among(members)
         targets = stop_targets(members, workers) if self._treekill else set[int]()
+        # The forks of an embedded worker's tasks have no handler, whereas those of its host have inherited the host's.
+        hosts = announcement.announced_workers(announcement.forks_file(self._workers_file)).keys() & targets
+        forks = {pid for pid in descendants(members, hosts) if not members[pid].catches(number)}
+        targets -= forks
         self._stopping = targets & workers.keys()
-        if self._stopping:
+        if self._stopping or forks:
             for pid in targets:
                 signal_to(pid, number)
         else:
@@ -182,8 +186,9 @@ class SlotProcess:
         """
         if not has_ended(self.pid) or (self._stopping and self._stopping & members_of(self.pid).keys()):
             return None
-        with suppress(OSError):
-            self._workers_file.unlink()
+        for file in (self._workers_file, announcement.forks_file(self._workers_file)):
+            with suppress(OSError):
+                file.unlink()
         if self._treekill:
             self.signal(signal.SIGKILL, to_all=True)
         _, status = os.waitpid(self.pid, 0)

@@ -34,15 +34,21 @@ def stop_targets(members: Mapping[int, Member], workers: Collection[int]) -> set
     The descendants of `workers` are spared, because they run the jobs. So are the readers of their output, such as
     `tee`, because writing to a broken pipe would fail a job.
     """
-    remaining = set(members)
-    parents = set(workers)
-    while parents := {pid for pid in remaining if members[pid].parent in parents}:
-        remaining -= parents
+    remaining = set(members) - descendants(members, workers)
     writers = set(workers)
     while pipes := _pipes(writers, 1) | _pipes(writers, 2):
         writers = {pid for pid in remaining if pid not in workers and _pipes([pid], 0) & pipes}
         remaining -= writers
     return remaining
+
+
+def descendants(members: Mapping[int, Member], ancestors: Collection[int]) -> set[int]:
+    """Return the PIDs of the members that descend from these processes."""
+    found: set[int] = set()
+    parents = set(ancestors)
+    while parents := {pid for pid in members.keys() - found if members[pid].parent in parents}:
+        found |= parents
+    return found
 
 
 def _pipes(pids: Collection[int], fd: int) -> set[str]:

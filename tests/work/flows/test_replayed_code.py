@@ -166,7 +166,10 @@ def test_flow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: H
     assert ["enqueues mail outside a step" in line for line in warnings_of(job)] == ([] if in_step else [True])
 
 
-def test_worker_logs_each_mistake_outside_a_step_once(app: App, t: Harness, caplog: pytest.LogCaptureFixture):
+def test_worker_logs_each_mistake_outside_a_step_once(
+    app: App, t: Harness, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("relet.contrib.pytest_plugin.SESSIONS", [])  # Under pytest, the summary gets them instead.
     mail = app.task(name="mail")(lambda: None)
 
     @app.task(name="onboard")

@@ -17,6 +17,7 @@ from relet.context import current
 from relet.errors import UsageError
 from relet.formats.redact import print_redacted
 from relet.work.runs.run import Run
+from relet.work.system.announcement import announce_forks
 from relet.work.system.fork_safety import DefaultSigtermInForks, DieWithParent, at_fork, flush_output
 
 OUTCOME_METHODS = ("returned", "raised", "outcome_if_stopped", "record_pass", "conclude", "settle")
@@ -37,6 +38,7 @@ class ForkHandlers:
     def __init__(self, runs: Callable[[], Iterable[Run]]) -> None:
         self._runs = runs
         self._bond = DieWithParent()
+        self._has_announced = False
         # An embedded worker's host, such as a web server, has its own handler. The host's own forks must keep that.
         pid = os.getpid()
         self._default_sigterm = DefaultSigtermInForks(lambda: os.getpid() == pid and _in_a_task())
@@ -45,6 +47,9 @@ class ForkHandlers:
     def _before_fork(self) -> None:
         if _in_a_task():
             self._bond.prepare()
+            if not self._has_announced:
+                announce_forks()
+                self._has_announced = True
 
     def _after_fork_in_child(self) -> None:
         for run in self._runs():

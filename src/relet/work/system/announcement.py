@@ -26,8 +26,26 @@ def is_inside_command() -> bool:
 def announce_worker(grace_us: int) -> None:
     """Tell the supervisor, if there is one, that this process needs up to `grace_us` to finish its jobs."""
     if path := os.environ.get(VARIABLE):
-        with suppress(OSError), Path(path).open("a") as file:
-            file.write(f"{os.getpid()} {grace_us}\n")
+        _add_this_process(Path(path), grace_us)
+
+
+def announce_forks() -> None:
+    """Tell the supervisor, if there is one, that a task of this process forks, so that its stop signal spares the forks.
+
+    An embedded worker cannot call `announce_worker` instead. The other children of its host expect that signal.
+    """
+    if path := os.environ.get(VARIABLE):
+        _add_this_process(forks_file(Path(path)), 0)
+
+
+def forks_file(workers_file: Path) -> Path:
+    """Return the file that lists the callers of `announce_forks`, in the format of `workers_file`."""
+    return workers_file.with_suffix(f".forks{workers_file.suffix}")
+
+
+def _add_this_process(path: Path, grace_us: int) -> None:
+    with suppress(OSError), path.open("a") as file:
+        file.write(f"{os.getpid()} {grace_us}\n")
 
 
 def on_end_of_grace(action: Callable[[], None]) -> None:
