@@ -95,7 +95,7 @@ def look() -> dict[str, str]:
     os.umask(mask)
     stdout = os.fstat(1)
     return {
-        "signals": str([signal.getsignal(n) for n in (signal.SIGUSR1, signal.SIGALRM)]),
+        "signals": str([_name_of(signal.getsignal(n)) for n in (signal.SIGUSR1, signal.SIGALRM)]),
         "sigterm": getattr(signal.getsignal(signal.SIGTERM), "__name__", "none"),
         "blocked": str(signal.pthread_sigmask(signal.SIG_BLOCK, ())),
         "timers": str([signal.getitimer(n) for n in (signal.ITIMER_REAL, signal.ITIMER_PROF)]),
@@ -270,3 +270,8 @@ async def drop_async(file: str) -> None:
 @app.task(retry=ONCE, executor="process")
 def drop_apart(file: str) -> None:
     _drop_a_transaction(file)
+
+
+def _name_of(handler: object) -> str:
+    """Name a signal handler without its address, which differs between two child processes."""
+    return getattr(handler, "__qualname__", str(handler))
