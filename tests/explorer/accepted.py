@@ -19,6 +19,10 @@ ACCEPTED = {
     r"deadlock: (?=.* in gate_new)([^,]+ in (gate_new|gate_lock|enqueue_single)(, |$))+": (
         "A job has two limits, and the first use of a key creates its row out of order. The admission is repeated."
     ),
+    r"deadlock: cancel in gate_lock, enqueue in slot_free_marked": (
+        "A job is cancelled just after a duplicate has changed the key of its limit. The cancel is repeated if "
+        "it is rolled back. The enqueue has already committed, and a worker repeats its freeing of the old slot."
+    ),
     r"deadlock: a turn in batch_count, enqueue in unique_take": (
         "Outside an application's transaction, one call replaces two members of a batch while the second one ends. "
         "Whichever is rolled back is repeated."
