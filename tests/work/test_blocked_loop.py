@@ -262,17 +262,22 @@ def test_returned_jobs_of_every_kind_run_once(any_rig: Rig):
     assert rig.ran.index(2) < rig.ran.index(3)
 
 
-def test_job_that_still_loads_its_input_has_not_begun(rig: Rig):
+def test_job_that_still_loads_its_input_has_not_begun(rig: Rig, monkeypatch: pytest.MonkeyPatch):
     @rig.app.task(name="seven")
     def seven() -> int:
         return 7
 
-    rig.app.queues["next"].pause()
-    _, last = chain(seven.call(), rig.fetch.options(queue="next").partial()).enqueue()
-    rig.hang.options(queue="next", priority="low").enqueue()
+    read_results = App._stored_parent_results
+
+    def read_once_the_loop_is_blocked(app: App, job_id: bytes):
+        if not rig.calls:
+            rig.hang.enqueue()
+            until(lambda: rig.calls)
+        return read_results(app, job_id)
+
+    monkeypatch.setattr(App, "_stored_parent_results", read_once_the_loop_is_blocked)
+    _, last = chain(seven.call(), rig.fetch.partial()).enqueue()
     rig.start()
-    until(lambda: last.state == "ready")
-    rig.app.queues["next"].resume()
     rig.await_call()
 
     rig.skip(10 * SECOND)
