@@ -94,6 +94,6 @@ def context_of(task: asyncio.Task[Any]) -> Context:
     """Return the context variables of a task, or an empty context if they cannot be found."""
     if sys.version_info >= (3, 12):
         return task.get_context()
-    # Python 3.11 has no attribute for it. Only a task that is written in Python has, as after `nest_asyncio.apply()`.
+    # On Python 3.11, only the pure-Python task, which `nest_asyncio` selects, exposes its context as an attribute.
     held = (getattr(task, "_context", None), *gc.get_referents(task))
     return next((one for one in held if isinstance(one, Context)), Context())
