@@ -12,6 +12,8 @@ from tests.support.postgres import Databases
 
 ENGINES = ("file", pytest.param("stdlib", marks=pytest.mark.slow), "postgres")
 """The engines are a SQLite file through apsw, a file through `sqlite3` (an older SQLite), and PostgreSQL."""
+CLUSTERS = ("cluster", "relay")
+"""The engines of a simulated cluster, in which enqueues and turns are written directly, or by the relay."""
 
 
 @pytest.fixture(params=ENGINES)
@@ -36,10 +38,10 @@ def bed(engine: str, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator
     if engine == "postgres":
         made = shared = request.getfixturevalue("postgres_bed")
         shared.empty()
-    elif engine == "cluster":
+    elif engine in CLUSTERS:
         from tests.store.simulated_cluster import ClusterBed  # The other engines also run with an older apsw.
 
-        made = ClusterBed(seed=request.node.name)
+        made = ClusterBed(seed=request.node.name, relayed=engine == "relay")
     else:
         made = SQLITE[engine](tmp_path)
     try:

@@ -3,6 +3,8 @@
 The log injects faults. It lets another entry win a race, loses requests and replies, and delivers lost requests late. A
 replica sees other writers' entries only when its connection reads, so every write starts on a replica that is as stale
 as possible.
+
+With `relayed=True`, enqueues and turns go through a relay, which is one more connection.
 """
 
 from collections.abc import Generator
@@ -12,12 +14,16 @@ from random import Random
 from threading import RLock
 from uuid import uuid4
 
+import msgspec
 from apsw import Connection
 
 from relet.clock import Clock, ManualClock
 from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.cluster.folder import HealthyTimes, NodeState
-from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued, WriterTicket
+from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, NotSent, Queued, WriterTicket
+from relet.store.cluster.relay_calls import RelayOutcome, RelayRequest
+from relet.store.cluster.relay_client import RelayClient
+from relet.store.cluster.relay_commit import RelayCommitter
 from relet.store.cluster.replica import Replica
 from relet.store.cluster.store import ClusterStore, LeaseWatch
 from relet.store.cluster.writer import Writer
@@ -107,11 +113,22 @@ class SimulatedNode(ClusterDbConnection):
         self.copy._checked = self.copy.cookie(), self.copy.position().layout
         self.node_state: NodeState | None = NodeState(barrier=2, format=FORMAT)
         self.reads_lag = False
+        self.has_relay = False
+        self.contended_at: int | None = None
+        """None means that other nodes write all the time."""
         super().__init__("cluster:///twin", lambda: ApswDriver(target), clock, "twin", Writer(log, self))
         self.follow()
 
     def state(self) -> NodeState | None:
-        return self.node_state
+        if self.node_state is None or not self.has_relay:
+            return self.node_state
+        now = self.clock.steady()
+        contended_at = now if self.contended_at is None else self.contended_at
+        return self.node_state._replace(relay=1, relay_known_at=now, contended_at=contended_at)
+
+    def note_contention(self, now: int) -> None:
+        if self.contended_at is not None:
+            self.contended_at = now
 
     def healthy_times(self) -> HealthyTimes:
         return HealthyTimes(0, 0)
@@ -133,12 +150,46 @@ class SimulatedNode(ClusterDbConnection):
             yield tx
 
 
+class SimulatedRelay:
+    """A relay and the transport to it, which can lose a request or its reply. Each request is a group of its own."""
+
+    def __init__(self, db: SimulatedNode) -> None:
+        self.committer = RelayCommitter(db, "")
+        self.faults: list[str] = []
+        """The faults of the next requests: "not sent", "request late", "answer lost" or "interrupted"."""
+        self.outcomes: list[RelayOutcome] = []
+        self._late: list[RelayRequest] = []
+        self._lock = RLock()
+
+    def post(self, node: int, body: bytes) -> bytes:
+        request = msgspec.msgpack.decode(body, type=RelayRequest)
+        with self._lock:
+            fault = self.faults.pop(0) if self.faults else ""
+            if fault == "not sent":
+                raise NotSent(fault)
+            if fault in ("request late", "interrupted"):
+                self._late.append(request)
+                raise KeyboardInterrupt if fault == "interrupted" else NoAnswer(fault)
+            (reply,) = self.committer.commit([request])
+            self.outcomes.append(reply.outcome)
+            if fault == "answer lost":
+                raise NoAnswer(fault)
+            return msgspec.msgpack.encode(reply)
+
+    def deliver_late_requests(self) -> list[RelayOutcome]:
+        late, self._late = self._late, []
+        return [reply.outcome for reply in self.committer.commit(late)]
+
+    def close(self) -> None:
+        pass
+
+
 class ClusterBed(Bed):
     """A simulated cluster as a test database. Closing it asserts that all replicas are equal."""
 
     tables = SqliteBed.tables
 
-    def __init__(self, seed: str | None = None) -> None:
+    def __init__(self, seed: str | None = None, *, relayed: bool = False) -> None:
         super().__init__("cluster:///twin")
         self.clock = ManualClock(BEGINNING)
         self.log = MemoryLog(_template_replica().position().layout, seed)
@@ -146,6 +197,7 @@ class ClusterBed(Bed):
         self._lock = RLock()
         self._own = self.db()
         self._leases = LeaseWatch(self._own, self.clock.boot())
+        self.relay = SimulatedRelay(self.db()) if relayed else None
 
     def db(self) -> SimulatedNode:
         """Add a node and return its connection."""
@@ -154,7 +206,11 @@ class ClusterBed(Bed):
             return self._nodes[-1]
 
     def _open(self) -> ClusterStore:
-        return ClusterStore(self.db(), "")
+        return self.store_on(self.db())
+
+    def store_on(self, db: SimulatedNode) -> ClusterStore:
+        db.has_relay = self.relay is not None
+        return ClusterStore(db, "", self.relay and RelayClient(db, self.relay))
 
     def close(self) -> None:
         super().close()

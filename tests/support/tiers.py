@@ -19,7 +19,7 @@ SCALE = int(os.environ.get("RELET_TEST_SCALE", "1"))
 SYSTEM_TEST_SECONDS = 900
 """The time limit of a system test, which may compile a program or fail over a cluster. pyproject.toml has the default."""
 
-ENGINES = ("sqlite", "file", "memory", "postgres", "stdlib", "sqlite+stdlib", "cluster")
+ENGINES = ("sqlite", "file", "memory", "postgres", "stdlib", "sqlite+stdlib", "cluster", "relay")
 """The words that name an engine in the id of a case. If cases differ only in that word, the earliest is the original."""
 
 ON_BOTH_ENGINES = ("tests/store/", "tests/crash/", "tests/atomic/", "tests/move/", "tests/upgrade/")

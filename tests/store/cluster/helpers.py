@@ -12,6 +12,7 @@ import pytest
 
 from relet.cli import main
 from relet.cli.exits import Exit
+from relet.clock import MINUTE
 from relet.errors import StoreError
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth
@@ -23,6 +24,7 @@ from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.node_status import Advice
 from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.replica import connect
+from relet.store.db.call_timer import steady
 from relet.store.open import open_store
 from tests.store.helpers import put_new
 from tests.support.programs import require_etcd
@@ -70,6 +72,13 @@ def enqueue(nodes: LocalCluster, node: int, **fields: Any) -> bytes:
 def has_job(nodes: LocalCluster, node: int, job_id: bytes) -> bool:
     with closing(open_store(nodes.url(node))) as store:
         return eventually(lambda: [store.insights.job(job_id)]) != [None]
+
+
+def use_relay(nodes: LocalCluster, node: int) -> int:
+    """Make a node's calls go through the relay for a minute, as they would under contention. Return the relay's node."""
+    relay = eventually(lambda: nodes.folder(node).state().relay == (leader := nodes.leader()) and leader)
+    nodes.folder(node).note_contention(steady() + MINUTE)
+    return relay
 
 
 def health_when(nodes: LocalCluster, condition: Callable[[ClusterHealth], object]) -> ClusterHealth:

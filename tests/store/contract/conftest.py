@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.store.conftest import ENGINES
+from tests.store.conftest import CLUSTERS, ENGINES
 
 _BY_WALL_CLOCK = "a cluster has no steady clock, and measures outages by the wall clock"
 NOT_IN_A_CLUSTER = {
@@ -12,9 +12,9 @@ NOT_IN_A_CLUSTER = {
 }
 
 
-@pytest.fixture(params=[*ENGINES, pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.fixture(params=[*ENGINES, *(pytest.param(name, marks=pytest.mark.slow) for name in CLUSTERS)])
 def engine(request: pytest.FixtureRequest) -> str:
     name: str = request.param
-    if name == "cluster" and (reason := NOT_IN_A_CLUSTER.get(request.function.__name__)):
+    if name in CLUSTERS and (reason := NOT_IN_A_CLUSTER.get(request.function.__name__)):
         pytest.skip(reason)
     return name

@@ -15,6 +15,7 @@ from relet.store.port.metrics import ALL, PendingStats
 from relet.store.port.store import Store
 from relet.store.port.values import SessionStats
 from tests.store.beds import Bed
+from tests.store.conftest import CLUSTERS
 from tests.store.helpers import Worker, decide, put_new
 
 RULES = Rules()
@@ -242,7 +243,7 @@ CHANGES: dict[str, Callable[[Store, Bed, Worker], object]] = {
 def test_change_to_jobs_queues_or_workers_invalidates_the_last_health_check(
     store: Store, bed: Bed, idle: Worker, what: str, engine: str
 ) -> None:
-    if (engine, what) == ("cluster", "the clock is set"):
+    if engine in CLUSTERS and what == "the clock is set":
         pytest.skip("a cluster has no second clock to detect this")
     CHANGES[what](store, bed, idle)
     assert not store.confirm_health(RULES)

@@ -6,6 +6,7 @@ import pytest
 
 from relet.job.outcome import Ended
 from relet.store.port.values import JobProgress, JobUpdates
+from tests.store.conftest import CLUSTERS
 from tests.store.helpers import Worker, decide, news, put
 
 TRIGGER = """
@@ -42,7 +43,7 @@ def commits(bed, store, engine, monkeypatch):
 
 
 def test_non_durable_mode_skips_fsync_for_claims_but_not_for_results(bed, store, engine, monkeypatch):
-    if engine == "cluster":
+    if engine in CLUSTERS:
         pytest.skip("a cluster always waits for its log")
     put(store, *news(5))
     worker = Worker(store)

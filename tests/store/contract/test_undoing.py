@@ -14,13 +14,13 @@ from relet.store.port.flows import StepRecord, WriteMode
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates, JobUsage, LogLine
 from tests.store.beds import Bed
-from tests.store.conftest import ENGINES
+from tests.store.conftest import CLUSTERS, ENGINES
 from tests.store.contract.test_encryption import ARGS, NEW, NEW_ID, OLD, keyed, scanned
 from tests.store.contract.test_webhooks import listen, outbox
 from tests.store.helpers import IDS, LEASE_US, Worker, new, put, put_new
 
 
-@pytest.fixture(params=[*ENGINES, pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.fixture(params=[*ENGINES, *(pytest.param(name, marks=pytest.mark.slow) for name in CLUSTERS)])
 def engine(request: pytest.FixtureRequest) -> str:
     name: str = request.param
     return name

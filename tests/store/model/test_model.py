@@ -47,6 +47,11 @@ def test_cluster_matches_reference_model(seed: int):
     play(StoreMachine(lambda: ClusterBed(str(seed))), seed, 150)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_cluster_matches_reference_model_when_calls_are_relayed(seed: int):
+    play(StoreMachine(lambda: ClusterBed(str(seed), relayed=True)), seed, 150)
+
+
 def test_postgres_matches_reference_model(postgres_bed: PostgresBed):
     run_state_machine_as_test(lambda: StoreMachine(lambda: _emptied(postgres_bed)), settings=chosen(10))
 

@@ -15,6 +15,7 @@ from relet.job.job import After, NewJob, Options
 from relet.store.jobs import enqueue_routes
 from relet.store.jobs.enqueue_routes import Route, choose_route
 from tests.store.beds import Bed, PostgresBed, file_bed
+from tests.store.conftest import CLUSTERS
 from tests.store.invariants import check_invariants
 from tests.store.routes.players import CallerPlayer, GeneralPlayer, Player, Record, TransactionPlayer
 from tests.store.routes.sequences import LIMIT, START, CloseQueue, Enqueue, Step, id_of, random_sequence
@@ -31,6 +32,7 @@ ROUTES: dict[str, tuple[str, type[Player]]] = {
     "PostgreSQL, app.transaction()": ("postgres", TransactionPlayer),
     "PostgreSQL, tx=": ("postgres", CallerPlayer),
     "cluster": ("cluster", Player),
+    "cluster, relay": ("relay", Player),
 }
 
 
@@ -56,10 +58,10 @@ class Routes:
         if engine == "postgres":
             self._postgres.empty()
             return self._postgres
-        if engine == "cluster":
+        if engine in CLUSTERS:
             from tests.store.simulated_cluster import ClusterBed  # The other engines also run with an older apsw.
 
-            return ClusterBed()
+            return ClusterBed(relayed=engine == "relay")
         folder.mkdir()
         return file_bed(folder)
 

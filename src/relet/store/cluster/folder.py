@@ -25,8 +25,13 @@ _TIME_BYTES = 8
 
 All fields of that file have a fixed size and are overwritten in place, which works on a full disk too.
 """
-_NODE_HEALTHY_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES
+_FORMAT_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES
+_NODE_HEALTHY_OFFSET = _FORMAT_OFFSET + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
+_RELAY_OFFSET = _CLUSTER_HEALTHY_OFFSET + _TIME_BYTES
+_RELAY_KNOWN_OFFSET = _RELAY_OFFSET + 1
+_CONTENDED_OFFSET = _RELAY_KNOWN_OFFSET + _TIME_BYTES
+_STATE_BYTES = _CONTENDED_OFFSET + _TIME_BYTES
 
 
 class NodeState(NamedTuple):
@@ -47,6 +52,15 @@ class NodeState(NamedTuple):
     """True if the node refuses writes because its disk or the cluster's replicated log is full."""
     format: int = 0
     """The newest log entry format that all three nodes can read, or 0 if that is not known yet."""
+    relay: int = 0
+    """The node that commits enqueues and turns in groups, or 0 if there is none. See `relay_calls.py`."""
+    relay_known_at: int = 0
+    """When the node last checked `relay`, by this machine's monotonic clock."""
+    contended_at: int = 0
+    """When a process on this machine last found that another node writes too, by the same clock.
+
+    This is the only field that the writers set. It is a hint, which only decides whether they use the relay.
+    """
 
 
 class HealthyTimes(NamedTuple):
@@ -89,16 +103,15 @@ class NodeFolder:
         """
         with suppress(OSError), self._state_file.open("rb", buffering=0) as file:
             if not _try_lock(file.fileno(), fcntl.LOCK_SH):
-                data = file.read(_BARRIER_BYTES + _OBSTACLE_BYTES)
-                format_ = int.from_bytes(file.read(_FORMAT_BYTES))
-                full = data[_BARRIER_BYTES : _BARRIER_BYTES + 1]
-                text = data[_BARRIER_BYTES + 1 :].partition(b"\0")[0]
-                return NodeState(
-                    int.from_bytes(data[:_BARRIER_BYTES]), text.decode(errors="replace"), any(full), format_
-                )
+                return _decode_state(file.read(_STATE_BYTES))
             # Unlock explicitly, because closing the file would leave it locked if a forked child has inherited it.
             fcntl.flock(file, fcntl.LOCK_UN)
         return None
+
+    def note_contention(self, now: int) -> None:
+        """Set `NodeState.contended_at`. Never raises."""
+        with suppress(OSError), self._state_file.open("r+b", buffering=0) as file:
+            os.pwrite(file.fileno(), now.to_bytes(_TIME_BYTES), _CONTENDED_OFFSET)
 
     def healthy_times(self) -> HealthyTimes:
         """Read when this node and the whole cluster were last healthy.
@@ -151,12 +164,17 @@ class StateWriter:
         self.set_obstacle(NODE_STARTING, is_full=False)
         self.set_barrier(0)
         self.set_format(0)
+        self.set_relay(0, 0)
+        os.pwrite(descriptor, bytes(_TIME_BYTES), _CONTENDED_OFFSET)
 
     def set_barrier(self, barrier: int) -> None:
         os.pwrite(self._descriptor, barrier.to_bytes(_BARRIER_BYTES), 0)
 
     def set_format(self, format_: int) -> None:
-        os.pwrite(self._descriptor, format_.to_bytes(_FORMAT_BYTES), _BARRIER_BYTES + _OBSTACLE_BYTES)
+        os.pwrite(self._descriptor, format_.to_bytes(_FORMAT_BYTES), _FORMAT_OFFSET)
+
+    def set_relay(self, node: int, now: int) -> None:
+        os.pwrite(self._descriptor, bytes([node]) + now.to_bytes(_TIME_BYTES), _RELAY_OFFSET)
 
     def set_node_healthy(self, now: int) -> None:
         os.pwrite(self._descriptor, now.to_bytes(_TIME_BYTES), _NODE_HEALTHY_OFFSET)
@@ -167,6 +185,19 @@ class StateWriter:
     def set_obstacle(self, text: str, is_full: bool) -> None:
         data = bytes([is_full]) + text.encode(errors="replace")
         os.pwrite(self._descriptor, data[:_OBSTACLE_BYTES].ljust(_OBSTACLE_BYTES, b"\0"), _BARRIER_BYTES)
+
+
+def _decode_state(data: bytes) -> NodeState:
+    """Decode the state file. A field that an earlier release has not written reads as 0."""
+    return NodeState(
+        barrier=int.from_bytes(data[:_BARRIER_BYTES]),
+        obstacle=data[_BARRIER_BYTES + 1 : _FORMAT_OFFSET].partition(b"\0")[0].decode(errors="replace"),
+        is_full=any(data[_BARRIER_BYTES : _BARRIER_BYTES + 1]),
+        format=int.from_bytes(data[_FORMAT_OFFSET:_NODE_HEALTHY_OFFSET]),
+        relay=int.from_bytes(data[_RELAY_OFFSET:_RELAY_KNOWN_OFFSET]),
+        relay_known_at=int.from_bytes(data[_RELAY_KNOWN_OFFSET:_CONTENDED_OFFSET]),
+        contended_at=int.from_bytes(data[_CONTENDED_OFFSET:]),
+    )
 
 
 def _try_lock(descriptor: int, kind: int) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
+from ssl import SSLContext
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import Clock, SystemClock
@@ -13,6 +14,7 @@ from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.etcd_log import EtcdLog
 from relet.store.cluster.folder import NodeFolder
+from relet.store.cluster.relay_client import HttpsTransport, RelayClient
 from relet.store.cluster.replica import connect
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.writer import Writer
@@ -34,6 +36,7 @@ def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterS
     """Open the store of a `cluster:///` URL. Raises SettingsError, StoreUnavailable or SchemaMismatch."""
     cluster = locate(url, folder)
     node = cluster.local_folder()
+    transport = HttpsTransport(cluster, _tls_context(node))
     db = open_connection(cluster, node, clock, url)
     try:
         with db.read() as tx:
@@ -41,7 +44,7 @@ def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterS
     except BaseException:
         db.close()
         raise
-    return ClusterStore(db, node.notifier_name)
+    return ClusterStore(db, node.notifier_name, RelayClient(db, transport))
 
 
 def local_connection(cluster: Cluster) -> closing[ClusterDbConnection]:
@@ -62,17 +65,21 @@ def open_connection(cluster: Cluster, node: NodeFolder, clock: Clock, url: str =
         driver.execute("pragma busy_timeout = 100")
         return driver
 
+    etcd = Etcd(cluster.addresses[node.number], _tls_context(node))
+    url = url or cluster.url(node.number)
+    writer = Writer(EtcdLog(etcd, node.number), node)
+    return ClusterDbConnection(url, open_copy, clock, cluster.config.id, writer, _WatchedReplica(node.replica, url))
+
+
+def _tls_context(node: NodeFolder) -> SSLContext:
     try:
-        etcd = Etcd(cluster.addresses[node.number], tls_context(node))
+        return tls_context(node)
     except FileNotFoundError:
         raise _no_replica_error(node) from None
     except OSError as error:
         raise StoreUnavailable(
             f"{node.certificate} cannot be read: {error}. Run as the same user as the node."
         ) from None
-    url = url or cluster.url(node.number)
-    writer = Writer(EtcdLog(etcd, node.number), node)
-    return ClusterDbConnection(url, open_copy, clock, cluster.config.id, writer, _WatchedReplica(node.replica, url))
 
 
 def _no_replica_error(node: NodeFolder) -> StoreUnavailable:

@@ -1,6 +1,7 @@
 """The store of a cluster, which is the SQLite store running on this node's copy of the database.
 
-Each method is retried if its write conflicts with a write by another node.
+Each method is retried if its write conflicts with a write by another node. Enqueues and turns avoid most conflicts by
+going through the relay, which `relay_calls.py` describes.
 
 The machines of a cluster share no clock, so `LeaseWatch` decides when a worker's lease has expired.
 """
@@ -14,11 +15,15 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from relet.job.job import NewBatch, NewJob
+from relet.job.settlement import Settle
 from relet.store.cluster.db_connection import ClusterDbConnection
+from relet.store.cluster.relay_client import RelayClient
+from relet.store.jobs.enqueue_routes import Route
 from relet.store.port.isolation import Isolation, Selection
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Insights
-from relet.store.port.values import SessionInfo
+from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, SessionInfo, TurnResult
 from relet.store.sqlite.store import SqliteInsights, SqliteStore
 
 T = TypeVar("T")
@@ -64,9 +69,29 @@ The retry code is not safe for them, because one thread may call them while anot
 class ClusterStore(SqliteStore):
     """A store for a cluster, with one connection to this machine's copy of the database."""
 
-    def __init__(self, db: ClusterDbConnection, notifier_name: str) -> None:
+    def __init__(self, db: ClusterDbConnection, notifier_name: str, relay: RelayClient | None = None) -> None:
         super().__init__(db, lambda: notifier_name)
         self._replica = db
+        self._relay = relay
+
+    def close(self) -> None:
+        super().close()
+        if self._relay is not None:
+            self._relay.close()
+
+    def _write_fast(self, route: Route, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued] | None:
+        relayed = self._relay and self._relay.enqueue(route, jobs, batches)
+        return super()._write_fast(route, jobs, batches) if relayed is None else relayed
+
+    def _commit_general(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        relayed = self._relay and self._relay.enqueue(Route.GENERAL, jobs, batches)
+        return super()._commit_general(jobs, batches) if relayed is None else relayed
+
+    def _turn(
+        self, session_id: bytes, settles: Sequence[Settle], updates: JobUpdates, request: ClaimRequest | None
+    ) -> TurnResult:
+        relayed = self._relay and self._relay.turn(session_id, settles, updates, request)
+        return super()._turn(session_id, settles, updates, request) if relayed is None else relayed
 
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
         host = host_prefix(self._replica.writer.node.number) + info.host

@@ -38,6 +38,10 @@ class LocalNode(Protocol):
         """Return when the node and the whole cluster were last healthy."""
         ...
 
+    def note_contention(self, now: int) -> None:
+        """Set `NodeState.contended_at`."""
+        ...
+
 
 class Writer:
     """Appends one connection's transactions to the cluster's replicated log.
@@ -50,6 +54,11 @@ class Writer:
         self.node = node
         self._clock = SystemClock()
         self._ticket = WriterTicket(secret(9), 0)
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether this writer has a ticket in the writer queue."""
+        return bool(self._ticket.join_revision)
 
     def state(self) -> NodeState:
         """Return the node's state if it accepts writes. Otherwise raise StoreUnavailable or StoreFull."""

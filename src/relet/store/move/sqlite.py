@@ -11,7 +11,7 @@ from relet.store.db.db_connection import Row
 from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_sqlite
 from relet.store.db.tables import SQLITE_PREFIX, table_names
-from relet.store.move.database import NOT_FENCED, Database, Layout, Table, Transaction, column_list
+from relet.store.move.database import COUNTERS, NOT_FENCED, Database, Layout, Table, Transaction, column_list
 from relet.store.sqlite.migrate import migrate
 from relet.store.sqlite.open import file_connection
 from relet.store.sqlite.store import sync_webhook_triggers
@@ -78,7 +78,7 @@ class SqliteTransaction(Transaction):
         self.execute(f"delete from relet.{table} where ({key}) in ({chosen})")
 
     def counters(self) -> dict[str, int]:
-        return dict(self.execute("select name, n from relet.counter"))
+        return {name: value for name, value in self.execute("select name, n from relet.counter") if name in COUNTERS}
 
     def finish_filling(self, counters: Mapping[str, int]) -> None:
         sync_webhook_triggers(self._tx)

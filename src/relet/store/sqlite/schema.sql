@@ -367,6 +367,7 @@ create table relet_inbox (
 create index relet_inbox_groups on relet_inbox (closed_queue, task, id);
 
 -- The last position in `ready`, and the last number of an event. PostgreSQL has sequences for these.
+-- A cluster adds the row `relay` when it first voids a call whose reply was lost.
 create table relet_counter (
     name text not null primary key,
     n integer not null

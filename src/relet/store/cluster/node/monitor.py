@@ -71,7 +71,9 @@ class Monitor:
             self._on_no_reply(requested_at)
             return
         self._no_reply_since = None
-        node.update_status(has_majority=True, head=head, is_leader=status.leader == status.header.member_id)
+        member = status.header.member_id
+        node.update_status(has_majority=True, head=head, is_leader=status.leader == member, relay_member=member)
+        self._publish_relay(status.leader)
         node.set_obstacle(Obstacle.MAJORITY, "")
         node.set_etcd_obstacle()
         if not node.status.obstacle:
@@ -79,6 +81,13 @@ class Monitor:
         self._report_role_change()
         if holder is not None:
             self._remove_stale_tickets(holder)
+
+    def _publish_relay(self, leader: str) -> None:
+        """Tell this machine's processes which node has the leading etcd member, if that node has a relay."""
+        node = self._node
+        statuses = {**node.peer_statuses, node.number: node.status}
+        relay = next((number for number, status in statuses.items() if leader and status.relay_member == leader), 0)
+        node.state.set_relay(relay, node.clock.steady())
 
     def _report_etcd_errors(self, status: Reply) -> None:
         has_space_alarm = any("NOSPACE" in error for error in status.errors)
@@ -100,6 +109,7 @@ class Monitor:
 
     def _on_no_reply(self, requested_at: int) -> None:
         node = self._node
+        self._publish_relay("")
         since, wall = self._no_reply_since = self._no_reply_since or (
             requested_at,
             datetime.fromtimestamp(node.clock.now() // SECOND, UTC),
@@ -220,7 +230,7 @@ class ClockCheck:
         self._publish()
         offset = self._watch.offset()
         requested_at = node.clock.now()
-        statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others)
+        node.peer_statuses = statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others)
         self._watch.compare({other: status.skew_us for other, status in statuses.items()}, offset)
         self._compared_at = node.clock.steady()
         self._publish()

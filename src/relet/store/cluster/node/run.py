@@ -9,7 +9,7 @@ from pathlib import Path
 from shutil import copyfileobj
 from socketserver import ThreadingTCPServer
 from tempfile import NamedTemporaryFile
-from threading import Event
+from threading import BoundedSemaphore, Event
 from typing import Any, cast
 
 import apsw
@@ -30,7 +30,10 @@ from relet.store.cluster.node.follower import Follower
 from relet.store.cluster.node.monitor import ClockCheck, Monitor
 from relet.store.cluster.node.periodic import ROUND_US, PeriodicTasks
 from relet.store.cluster.node.ports import unreachable_ports
+from relet.store.cluster.node.relay_server import RelayServer
 from relet.store.cluster.node.state import NodeContext, WriterQueue
+from relet.store.cluster.open import open_connection
+from relet.store.cluster.relay_calls import MAX_CALL_BYTES, RELAY_PATH
 from relet.store.cluster.replica import Damaged, connect
 from relet.store.sqlite.open import refuse_network
 
@@ -53,10 +56,12 @@ def run_node(cluster: Cluster, version: str, emit: Emitter, stop: Event) -> None
         node = NodeContext(cluster, folder, state, SystemClock(), emit)
         node.update_status(version=version)
         writer_queue = WriterQueue(node.number, node.clock)
-        with NodeServer(node) as server:
+        relay = RelayServer(open_connection(cluster, folder, node.clock), folder.notifier_name, stop)
+        with NodeServer(node, relay) as server:
             node.emit("node.started", address=str(cluster.addresses[node.number]), folder=str(folder.path))
             loops = (
                 (server.handle_request, 0),
+                (relay.step, 0),
                 (Follower(node, writer_queue).step, 50 * MS),
                 (Monitor(node, writer_queue).step, 500 * MS),
                 (PeriodicTasks(node).step, ROUND_US),
@@ -87,22 +92,27 @@ def _run_loop(step: Callable[[], None], pause_us: int, stop: Event, errors: list
 
 
 TIMEOUT_S = 30
+MAX_RELAY_CONNECTIONS = 256
+"""Each stays open, with a thread and a file descriptor. The callers beyond these write by themselves."""
 
 
 class NodeServer(ThreadingTCPServer):
     """An HTTPS server that accepts only clients with a certificate from the cluster's authority.
 
-    It serves the node's status, its logs and snapshots of its replica. `peers.py` is the client.
+    It serves the node's status, its logs and snapshots of its replica. `peers.py` is the client. It also takes the
+    calls for the relay.
     """
 
     allow_reuse_address = True
     daemon_threads = True
     request_queue_size = 64
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, relay: RelayServer) -> None:
         """Listen on the node's port. Raises StoreUnavailable if the port is in use."""
         address = node.cluster.addresses[node.number].listen_address
         self.node = node
+        self.relay = relay
+        self.relay_connections = BoundedSemaphore(MAX_RELAY_CONNECTIONS)
         self.address_family = address.family
         self._tls = tls_context(node.folder, server=True)
         try:
@@ -123,22 +133,44 @@ class NodeServer(ThreadingTCPServer):
 class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
     error_message_format = "%(explain)s"
+    _is_relay_connection = False
 
     def do_POST(self) -> None:
         node = cast("NodeServer", self.server).node
-        if self.path == "/status":
+        length = self.headers.get("Content-Length", "0")
+        if not length.isdecimal() or len(length) > 9 or int(length) > MAX_CALL_BYTES:
+            self.send_error(413)
+            return
+        # Read the body even if it is not needed. Closing a socket with unread data could discard the response.
+        body = self.rfile.read(int(length))
+        if self.path == RELAY_PATH:
+            self._relay(body)
+        elif self.path == "/status":
             self._send_json(msgspec.structs.replace(node.status, now=node.clock.now()))
         elif self.path == "/logs":
-            self._send_json(read_logs(node.folder, msgspec.json.decode(self._read_body(), type=LogQuery)))
+            self._send_json(read_logs(node.folder, msgspec.json.decode(body, type=LogQuery)))
         elif self.path == "/ports":
-            self._send_json(unreachable_ports(msgspec.json.decode(self._read_body(), type=NodeAddress)))
+            self._send_json(unreachable_ports(msgspec.json.decode(body, type=NodeAddress)))
         elif self.path == "/copy" and node.status.applied is not None:
             self._send_replica(node.folder.replica)
         else:
             self.send_error(404)
 
-    def _read_body(self) -> bytes:
-        return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+    def _relay(self, body: bytes) -> None:
+        server = cast("NodeServer", self.server)
+        self._is_relay_connection = self._is_relay_connection or server.relay_connections.acquire(blocking=False)
+        if not self._is_relay_connection:
+            self.send_error(503)
+            return
+        reply = server.relay.answer(body)
+        # Send one packet, and keep the connection for the caller's next call.
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(reply), reply))
+        self.close_connection = False
+
+    def finish(self) -> None:
+        if self._is_relay_connection:
+            cast("NodeServer", self.server).relay_connections.release()
+        super().finish()
 
     def _send_json(self, value: object) -> None:
         body = msgspec.json.encode(value)

@@ -47,6 +47,8 @@ class NodeContext:
         """Set when this node's copy of the database must be replaced, because the other two nodes agree on different
         data.
         """
+        self.peer_statuses: Mapping[int, NodeStatus] = {}
+        """The statuses of the other nodes that answered the last check of the clock."""
         self._emit = emit
         self._lock = Lock()
         self._obstacles = {Obstacle.STARTING: NODE_STARTING}

@@ -63,3 +63,11 @@ where ended_at is null and boot = relet.boot() and lease_until > relet.lease_clo
 -- store.
 update relet.session set lease_until = relet.lease_clock()
 where id = :session_id and renewed_at = :renewed_at and ended_at is null;
+
+-- name: relay_term
+-- Return the term that a relayed call must name in order to run.
+select coalesce((select n from relet.counter where name = 'relay'), 0);
+
+-- name: relay_next_term
+-- Void all calls that are on their way to the relay.
+insert into relet.counter values ('relay', 1) on conflict (name) do update set n = n + 1;
