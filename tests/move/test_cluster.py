@@ -13,6 +13,7 @@ from relet.cli.exits import Exit
 from relet.errors import Contended, OutcomeUnknown, StoreMoved, StoreUnavailable
 from relet.store.cluster import config
 from relet.store.cluster.local import LocalCluster, free_addresses
+from relet.store.cluster.open import local_connection
 from relet.store.cluster.replica import connect
 from relet.store.open import open_store
 from tests.cli.conftest import Cli
@@ -115,6 +116,15 @@ def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_
         app.alerts.delete("slack")  # Its receiver has stopped.
     office.finish(last)
     assert office.runs["sell"] == list(range(len(producer.accepted_by)))
+
+
+def test_cluster_that_has_voided_a_relayed_call_moves_to_postgres(cli: Cli, pg_url: str, tmp_path: Path):
+    with LocalCluster(tmp_path) as nodes:
+        source = with_jobs(nodes.url(1))
+        with local_connection(nodes.cluster) as db, db.long_transaction() as tx:
+            tx.run("relay_next_term")
+        assert cli("move", source, pg_url, "--yes").status == Exit.OK
+    assert len(dump(with_jobs(pg_url))["job"]) == 4
 
 
 def test_interrupted_conversion_of_a_database_to_a_cluster_can_be_retried(cli: Cli, new_store: NewStore):

@@ -7,6 +7,6 @@ without outside access.
 A simulated power cut kills all processes, and removes the last second of unsynced writes from each SQLite file. It
 never removes writes from etcd's own files, so the test does not check whether etcd syncs them correctly.
 
-    machines.py   the machines and their network     tasks.py   the task and the producer
+    machines.py   the machines and their network     tasks.py   the tasks and the producer
     faults.py     the injected faults                trial.py   one run and its checks
 """

@@ -10,6 +10,7 @@ import tempfile
 import time
 import traceback
 from pathlib import Path
+from random import randrange
 from typing import Any
 
 from tests.soak.cluster.machines import rack
@@ -21,8 +22,10 @@ ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--m
 def main() -> int:
     """Print one JSON object for each run. Return 0 only if every run passes."""
     parser = argparse.ArgumentParser(prog="tests.soak.cluster", description="a cluster under faults, and a verdict")
-    parser.add_argument("--seed", type=int, default=1, help="seed of the first run, incremented for each run (1)")
-    parser.add_argument("--runs", type=int, default=20, help="each takes some minutes (20)")
+    parser.add_argument(
+        "--seed", type=int, default=randrange(10**6), help="of the first run, and then counted up (fresh)"
+    )
+    parser.add_argument("--runs", type=int, default=10, help="each takes some minutes (10)")
     parser.add_argument("--jobs", type=int, default=2000, help="in each run (2000)")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
@@ -45,7 +48,9 @@ def _run(seed: int, jobs: int) -> dict[str, Any]:
     try:
         with rack(place) as machines:
             record |= Trial(machines, place, seed, say).run(jobs)
-        record["holds"] = record["copies_equal"] and not record["lost"] and not record["settled_twice"]
+        record["holds"] = record["copies_equal"] and not (
+            record["lost"] or record["settled_twice"] or record["stalled"]
+        )
     except AssertionError:  # the cluster did not recover
         traceback.print_exc()
     if record["holds"]:

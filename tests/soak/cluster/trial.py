@@ -1,6 +1,7 @@
 """One cluster soak run, which injects every fault once and then checks the results.
 
-The seed chooses the order, the timing and the affected machines.
+The seed chooses the order, the timing and the affected machines. Before the first fault and after the last, the same
+traffic meets three healthy nodes, and must not stall.
 """
 
 import shutil
@@ -22,6 +23,8 @@ from tests.support.waiting import until
 
 TIMEOUT_SECONDS = 240.0
 JOBS_A_SECOND = 36
+STALL_SECONDS = 3.0
+"""While all nodes are healthy, an enqueue that takes longer than this fails the run."""
 
 
 class Trial:
@@ -31,6 +34,7 @@ class Trial:
         self._ends: set[tuple[bytes, bytes, int]] = set()
         """Every (job, session, claim number) that any replica has ever shown as finished."""
         self._pauses: dict[str, float] = {}
+        self._longest_healthy_call = 0.0
 
     def run(self, jobs: int) -> dict[str, Any]:
         assert self._machines[0].relet("cluster", "init", *ADDRESSES)
@@ -38,9 +42,13 @@ class Trial:
             shutil.copy(self._file, machine.home)
         for machine in self._machines:
             machine.boot()
-        for index, fault in enumerate(self._chance.sample(FAULTS, len(FAULTS))):
-            self._inject(fault, range(jobs * index // len(FAULTS), jobs * (index + 1) // len(FAULTS)))
-        self._wait_until_healthy()
+        faults = [None, *self._chance.sample(FAULTS, len(FAULTS)), None]
+        for index, fault in enumerate(faults):
+            numbers = range(jobs * index // len(faults), jobs * (index + 1) // len(faults))
+            if fault is None:
+                self._run_without_fault(numbers)
+            else:
+                self._inject(fault, numbers)
         with suppress(AssertionError):  # the result reports the missing jobs
             until(lambda: self._record_finished() >= jobs, TIMEOUT_SECONDS, 1)
         return self._verdict()
@@ -55,14 +63,25 @@ class Trial:
 
         return until(leader, TIMEOUT_SECONDS, 0.5)
 
+    def _order(self, numbers: range) -> None:
+        now, ids = time.monotonic(), Ids()
+        for nth, number in enumerate(numbers):
+            note(self._place / f"ordered{number % 3 + 1}", number, UUID(bytes=ids.job()), now + nth / JOBS_A_SECOND)
+
+    def _run_without_fault(self, numbers: range) -> None:
+        self._wait_until_healthy()
+        self._say("no fault")
+        began = time.monotonic()
+        self._order(numbers)
+        self._await_acknowledgements(self._machines)
+        self._longest_healthy_call = max(self._longest_healthy_call, self._longest_call(self._machines, began))
+
     def _inject(self, fault: Any, numbers: range) -> None:
-        leader, ids = self._wait_until_healthy(), Ids()
+        leader = self._wait_until_healthy()
         victim = self._chance.choice([leader] * 3 + self._machines)
         others = [one for one in self._machines if one is not victim]
         before, seconds = self._chance.uniform(1, 3), self._chance.uniform(2, 14)  # some faults outlast a lease
-        now = time.monotonic()
-        for nth, number in enumerate(numbers):
-            note(self._place / f"ordered{number % 3 + 1}", number, UUID(bytes=ids.job()), now + nth / JOBS_A_SECOND)
+        self._order(numbers)
         time.sleep(before)
         self._record_finished()
         self._say(f"{fault.__name__}: node {victim.number}{', the leader' * (victim is leader)}, {seconds:.0f} s")
@@ -112,6 +131,7 @@ class Trial:
             effects = Counter(number for (number,) in read(machine.copy, "select number from effect"))
             lost |= {n for job_id, n in jobs.items() if job_id not in done or (n % WITH_EFFECT == 0 and not effects[n])}
             twice |= {number for number, rows in effects.items() if rows > 1}
+        copy = self._machines[0].copy
         return {
             "jobs": len(jobs),
             "repeated_runs": runs.total() - len(runs),
@@ -120,4 +140,7 @@ class Trial:
             "settled_twice": len(twice),
             "copies_equal": bool(compared and compared["is_equal"]) and not self._repairs(),
             "pauses": self._pauses,
+            "longest_healthy_call": round(self._longest_healthy_call, 1),
+            "stalled": self._longest_healthy_call > STALL_SECONDS,
+            "voided_calls": sum(n for (n,) in read(copy, "select n from relet_counter where name = 'relay'")),
         }
