@@ -3,17 +3,15 @@
 import argparse
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
-from multiprocessing import get_context
 from pathlib import Path
 from select import select
 from statistics import median
 from tempfile import TemporaryDirectory
-from threading import Barrier
 
 import psutil
 
+from benchmarks.cluster_workers import LOADS, run_round
 from relet.clock import HOUR
 from relet.job.outcome import Ended
 from relet.store.cluster.config import NODES
@@ -45,17 +43,6 @@ def drain_rate(nodes: LocalCluster, url: str) -> float:
         while claims:
             claims = worker.turn([decide(claim, Ended.SUCCESS) for claim in claims], request=worker.want(500)).claims
         return JOBS_PER_ROUND / (time.monotonic() - began)
-
-
-def enqueue_rate(url: str, start_barrier: Barrier, seconds: float = 5) -> float:
-    """Return the rate of single enqueue calls per second."""
-    with closing(open_store(url)) as store:
-        start_barrier.wait()
-        count = 0
-        start = time.monotonic()
-        while time.monotonic() < start + seconds:
-            count += bool(put_new(store, queue="idle"))
-        return count / seconds
 
 
 def cross_node_latency_ms(nodes: LocalCluster) -> float:
@@ -92,13 +79,19 @@ def failover_seconds(nodes: LocalCluster, fault: Callable[[int], None]) -> float
     return took
 
 
+def measure_with_workers() -> Iterator[tuple[str, str]]:
+    """Yield the label and the value of each load with real producers and workers."""
+    rounds = [list(run_round(LOADS)) for _ in range(3)]
+    for load, *results in zip(LOADS, *rounds, strict=True):
+        if load.pause:
+            yield f"{load.label}: from the enqueue to the start", f"{median(one.wait_ms for one in results):.0f} ms"
+        else:
+            yield f"{load.label}: jobs finished", f"{median(one.jobs_a_second for one in results):.0f} jobs/s"
+
+
 def measure(nodes: LocalCluster, folder: Path, jobs: int) -> Iterator[tuple[str, str]]:
     """Yield the label and the value of each measurement."""
     yield "from an enqueue on one node to the claim on another, median", f"{cross_node_latency_ms(nodes):.0f} ms"
-    yield "single enqueues on one node", f"{enqueue_rate(nodes.url(1), Barrier(1)):.0f} jobs/s"
-    with ProcessPoolExecutor(3, spawn := get_context("spawn")) as pool, spawn.Manager() as shared:
-        rates = list(pool.map(enqueue_rate, map(nodes.url, NODES), [shared.Barrier(3)] * 3))
-    yield "single enqueues on three nodes at once, in total", f"{sum(rates):.0f} jobs/s"
     faults = {"etcd is killed": nodes.kill_etcd, "whole node is killed": nodes.kill, "node freezes": nodes.freeze}
     for name, fault in faults.items():
         longest = max(failover_seconds(nodes, fault) for _ in range(3))
@@ -125,10 +118,15 @@ def main() -> None:
     add_tables_flag(parser)
     args = parser.parse_args()
     lines = ["| | measured |", "|---|---|"]
-    with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
-        for label, value in measure(nodes, Path(folder), args.jobs):
+
+    def add_rows(rows: Iterator[tuple[str, str]]) -> None:
+        for label, value in rows:
             lines.append(f"| {label} | {value} |")
             print(lines[-1], flush=True)
+
+    add_rows(measure_with_workers())
+    with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
+        add_rows(measure(nodes, Path(folder), args.jobs))
     save_tables(args.tables, {"cluster": "\n".join(lines)})
 
 

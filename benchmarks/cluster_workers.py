@@ -44,8 +44,8 @@ class Load(NamedTuple):
 LOADS = (
     Load("a producer and a worker on each node"),
     Load("eight producing threads and a worker on each node", threads=8),
-    Load("a lone producer and worker, not on the leader", nodes=1),
-    Load("twelve workers at six jobs a second", workers=4, pause=0.5),
+    Load("one producer and one worker, on a node that does not lead", nodes=1),
+    Load("twelve workers, and producers of six jobs a second", workers=4, pause=0.5),
 )
 
 
