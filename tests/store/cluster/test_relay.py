@@ -122,6 +122,15 @@ def test_turn_that_finds_nothing_has_read_the_whole_log(bed: ClusterBed):
     assert worker.take().job_id == job
 
 
+def test_relayed_rerun_of_a_running_job_starts_after_it(bed: ClusterBed):
+    worker = Worker(store := bed.open())
+    put_new(store, unique="key")
+    claim = worker.take()
+    rerun = put_new(store, unique="key", rerun=True)
+    worker.end(claim)
+    assert worker.take().job_id == rerun
+
+
 def test_caller_can_read_its_relayed_write_at_once(bed: ClusterBed):
     db = bed.db()
     db.reads_lag = True

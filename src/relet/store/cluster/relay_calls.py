@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum, auto
+from typing import NamedTuple
 
 import msgspec
 
@@ -20,7 +21,8 @@ from relet.job.settlement import Settle
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.store.jobs.enqueue_routes import Route
-from relet.store.port.values import ClaimRequest, JobUpdates
+from relet.store.jobs.unique import NeedsResolving, needs_resolving
+from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates
 
 RELAY_PATH = f"/relay/{__version__}"
 """A node of another version does not serve this path, so a call never runs on other code than its caller's."""
@@ -41,6 +43,21 @@ class EnqueueCall(msgspec.Struct, frozen=True, array_like=True, tag=True):
     @property
     def size(self) -> int:
         return len(self.jobs)
+
+
+class EnqueuedJob(NamedTuple):
+    """An `Enqueued` in a form that can be sent, because an encoded tuple does not keep its class."""
+
+    job_id: bytes
+    created: bool
+    needs_resolving: bool
+
+    @classmethod
+    def of(cls, answer: Enqueued) -> EnqueuedJob:
+        return cls(answer.job_id, answer.created, needs_resolving(answer))
+
+    def as_answer(self) -> Enqueued:
+        return (NeedsResolving if self.needs_resolving else Enqueued)(self.job_id, self.created)
 
 
 class TurnCall(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -80,7 +97,7 @@ class RelayReply(msgspec.Struct, frozen=True, array_like=True):
 
     outcome: RelayOutcome
     result: bytes = b""
-    """The encoded return value of the store's method."""
+    """The encoded `TurnResult`, or list of `EnqueuedJob`."""
     entry: int = 0
     """The number of the log entry that has the call's changes, or else of the last entry that the call has read."""
     is_contended: bool = False

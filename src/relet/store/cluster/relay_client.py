@@ -27,6 +27,7 @@ from relet.store.cluster.relay_calls import (
     RELAY_PATH,
     UNKNOWN,
     EnqueueCall,
+    EnqueuedJob,
     RelayOutcome,
     RelayReply,
     RelayRequest,
@@ -48,7 +49,7 @@ MAX_IDLE_US = 20 * SECOND
 """A connection that has been idle for longer is not reused, because the relay may close it during the request."""
 
 _REPLIES = msgspec.msgpack.Decoder(RelayReply)
-_ENQUEUED = msgspec.msgpack.Decoder(list[Enqueued])
+_ENQUEUED = msgspec.msgpack.Decoder(list[EnqueuedJob])
 _TURN_RESULT = msgspec.msgpack.Decoder(TurnResult)
 
 
@@ -122,7 +123,7 @@ class RelayClient:
         # The caller may want to read its jobs back. But they are committed, whatever happens to this wait.
         with suppress(StoreError, EnqueueGaveWay):
             self._db.await_entry(reply.entry)
-        return _ENQUEUED.decode(reply.result)
+        return [job.as_answer() for job in _ENQUEUED.decode(reply.result)]
 
     def turn(
         self, session_id: bytes, settles: Sequence[Settle], updates: JobUpdates, request: ClaimRequest | None

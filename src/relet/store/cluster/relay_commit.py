@@ -15,6 +15,7 @@ from relet.store.cluster.relay_calls import (
     DECLINED,
     UNKNOWN,
     EnqueueCall,
+    EnqueuedJob,
     RelayOutcome,
     RelayReply,
     RelayRequest,
@@ -24,7 +25,7 @@ from relet.store.cluster.store import ClusterStore
 from relet.store.db.db_connection import run_script
 from relet.store.jobs.enqueue import enqueue_script
 from relet.store.jobs.enqueue_routes import Route
-from relet.store.port.values import Enqueued, TurnResult
+from relet.store.port.values import TurnResult
 from relet.store.sqlite.enqueue import write_due_jobs
 from relet.store.sqlite.tx import SqliteTx
 
@@ -85,12 +86,14 @@ class RelayCommitter:
             self._written_at[request.node] = self._db.clock.steady()
         return result
 
-    def _run(self, tx: SqliteTx, call: EnqueueCall | TurnCall) -> list[Enqueued] | TurnResult:
+    def _run(self, tx: SqliteTx, call: EnqueueCall | TurnCall) -> list[EnqueuedJob] | TurnResult:
         if isinstance(call, TurnCall):
             return self._store.turn_in(tx, call.session_id, call.settles, call.updates, call.request)
         if call.route is Route.DUE_NOW:
-            return write_due_jobs(tx, call.jobs, call.batches)
-        return run_script(tx, enqueue_script(call.jobs, call.batches))
+            answers = write_due_jobs(tx, call.jobs, call.batches)
+        else:
+            answers = run_script(tx, enqueue_script(call.jobs, call.batches))
+        return [EnqueuedJob.of(answer) for answer in answers]
 
     def _has_written_for_others(self, node: int) -> bool:
         latest = max((at for other, at in self._written_at.items() if other != node), default=FAR_PAST)
