@@ -1,6 +1,7 @@
 """Test detecting dead workers on this host through file locks, which the kernel releases when a process dies."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -13,6 +14,7 @@ from relet.runtime.platform.locks import default_directory
 from relet.store.port.rows import SessionRow
 from relet.work.system.host import host_name
 from relet.work.system.liveness_locks import LivenessLocks
+from tests.support.programs import require_program
 from tests.support.waiting import until
 
 SESSION = b"s" * 16
@@ -160,3 +162,34 @@ def test_only_a_pod_without_a_volume_at_tmp_uses_shared_memory(monkeypatch, is_p
     monkeypatch.setattr("relet.runtime.platform.locks.mounts", lambda: [(mount, "ext4")])
     monkeypatch.setattr(os, "access", lambda *_: is_writable)
     assert default_directory().parent == Path(parent)
+
+
+@pytest.mark.system
+@pytest.mark.smoke
+def test_systemd_tmpfiles_keeps_the_lock_file_of_a_live_worker(tmp_path):
+    folder = tmp_path / "tmp" / "locks"
+    locks = LivenessLocks(str(folder), "boot")
+    locks.hold(SESSION)
+    (folder / "ordinary").touch()
+    for path in (*folder.iterdir(), folder):
+        os.utime(path, (0, 0))
+    rules = tmp_path / "rules.conf"
+    rules.write_text(f"e {folder.parent} - - - amAM:10d\n")
+    subprocess.run([require_program("systemd-tmpfiles"), "--clean", rules], check=True)
+    assert [file.name for file in folder.iterdir()] == [f"{SESSION.hex()}.lock"]
+    locks.close()
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_deleted_lock_directory_causes_one_warning_and_no_error(tmp_path, is_created_again):
+    events = []
+    folder = tmp_path / "locks"
+    locks = LivenessLocks(str(folder), "boot", lambda event, **fields: events.append((event, fields)))
+    locks.hold(SESSION)
+    assert (locks.free(), events) == ([], [])
+    shutil.rmtree(folder)
+    if is_created_again:
+        folder.mkdir()
+    assert [locks.free(), locks.free()] == [[], []]
+    assert events == [("worker.lock_file_deleted", {"directory": str(folder)})]
+    locks.close()

@@ -17,6 +17,7 @@ if sys.platform == "win32":
 
     AVAILABLE = True
     _OPEN_FLAGS = os.O_RDWR | os.O_BINARY
+    _LOCK_FILE_MODE = 0o600
 
     _LOCKED_BYTE = 0x4000_0200
     """The offset of the one byte that is locked on Windows to represent a lock on the whole file.
@@ -60,6 +61,11 @@ else:
     AVAILABLE = fcntl is not None
     """Whether this system has file locks. If not, `try_lock` excludes nothing."""
     _OPEN_FLAGS = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)
+    _LOCK_FILE_MODE = 0o1600
+    """The mode includes the sticky bit, which keeps `systemd-tmpfiles` from deleting an old file.
+
+    A shared lock on the directory would do that too, but would block `open_creation_lock` for a database there.
+    """
 
     def try_lock(fd: int) -> bool:
         """Lock an open file until `unlock_and_close`, without waiting. Return False if it is already locked."""
@@ -85,7 +91,7 @@ else:
 
 def open_lock_file(path: Path, *, create: bool = False) -> int:
     """Open a file for `try_lock`. With `create`, the file must be new, and only this user may open it."""
-    return os.open(path, _OPEN_FLAGS | (os.O_CREAT | os.O_EXCL if create else 0), 0o600)
+    return os.open(path, _OPEN_FLAGS | (os.O_CREAT | os.O_EXCL if create else 0), _LOCK_FILE_MODE)
 
 
 def delete_lock_file(path: Path, fd: int) -> None:

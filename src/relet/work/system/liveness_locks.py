@@ -21,6 +21,7 @@ from pathlib import Path
 
 from relet.errors import SettingsError
 from relet.runtime.clock import MS, pause
+from relet.runtime.events import Emitter, silent
 from relet.runtime.platform import locks
 from relet.store.port.rows import SessionRow
 from relet.work.system.fork_safety import at_fork, redirect_to_null
@@ -32,7 +33,7 @@ _NAME = re.compile("[0-9a-f]{32}[.]lock")
 class LivenessLocks:
     """The lock files in one directory that show which workers on this host are still alive."""
 
-    def __init__(self, directory: str, boot: str) -> None:
+    def __init__(self, directory: str, boot: str, emit: Emitter = silent) -> None:
         """Use `directory`, or the user's default directory if it is empty.
 
         Raises SettingsError if it cannot be used.
@@ -40,6 +41,8 @@ class LivenessLocks:
         self.boot = boot
         self._path = Path(directory) if directory else locks.default_directory()
         self._held: dict[bytes, int] = {}
+        self._emit = emit
+        self._has_warned = False
         info = _ensure_directory(self._path)
         self.directory_id = f"{info.st_dev}:{info.st_ino}" if info is not None and locks.AVAILABLE else ""
         """The lock directory's `device:inode`, which lets two processes check that they see the same directory.
@@ -86,12 +89,23 @@ class LivenessLocks:
     def free(self) -> list[bytes]:
         """Return the ids of the workers that appear to have died: their lock file exists but is not locked.
 
-        This does not query the store.
+        This does not query the store. If this worker's own file has been deleted, it warns once.
         """
         if not self.directory_id:
             return []
-        session_ids = [bytes.fromhex(file.stem) for file in self._path.iterdir() if _NAME.fullmatch(file.name)]
+        held_before = self._held.copy()  # Another thread may create or release a lock during the listing.
+        session_ids = self._list_sessions()
+        is_deleted = any(own not in session_ids and own in self._held for own in held_before)
+        if is_deleted and not self._has_warned:
+            self._has_warned = True
+            self._emit("worker.lock_file_deleted", directory=str(self._path))
         return [session_id for session_id in session_ids if session_id not in self._held and self._is_free(session_id)]
+
+    def _list_sessions(self) -> list[bytes]:
+        try:
+            return [bytes.fromhex(file.stem) for file in self._path.iterdir() if _NAME.fullmatch(file.name)]
+        except FileNotFoundError:
+            return []
 
     def dead(self, sessions: Iterable[SessionRow]) -> list[SessionRow]:
         """Return the workers in `sessions` whose lock files prove that their process has exited."""
