@@ -1,5 +1,6 @@
 """How a supervisor carries out requests to scale, reload and shut down."""
 
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -145,3 +146,47 @@ def test_scheduled_restart_is_skipped_while_the_supervisor_shuts_down(harness: F
     harness.fleet.each(Slot.stop)
     handler.tick(MINUTE)
     assert harness.events.count("slot.started") == 1
+
+
+def report(harness: FleetHarness, name: str, phase: Phase) -> None:
+    """Report the phase of a worker's current process."""
+    slot = harness.fleet.slots[name]
+    assert slot.current is not None
+    harness.fleet.do(slot, slot.on_report(slot.current.number, Report(phase), harness.fleet.clock.steady()))
+
+
+def feeds_watchdog(harness: FleetHarness) -> bool:
+    return harness.fleet.summary(ending=False).is_healthy
+
+
+def test_watchdog_is_fed_while_the_last_worker_drains(harness: FleetHarness):
+    harness.start_handler([MAIL])
+    report(harness, "mail", Phase.READY)
+    report(harness, "mail", Phase.DRAINING)
+    assert feeds_watchdog(harness)
+
+
+def test_watchdog_is_fed_while_the_last_worker_stops_for_a_restart(harness: FleetHarness):
+    handler = harness.start_handler([MAIL])
+    report(harness, "mail", Phase.READY)
+    send(handler, Restart())
+    assert harness.fleet.slots["mail"].state == "stopping"
+    assert feeds_watchdog(harness)
+
+
+def test_watchdog_is_fed_while_a_reload_waits_for_a_slow_start(harness: FleetHarness):
+    handler = harness.start_handler([SHOP])
+    send(handler, Reload())
+    until(lambda: harness.fleet.reap() or harness.events.count("slot.started") == 2)
+    assert harness.fleet.slots["shop"].state == "launching"
+    assert feeds_watchdog(harness)
+
+
+def test_watchdog_is_not_fed_once_all_programs_have_failed(harness: FleetHarness):
+    harness.start_handler([replace(MAIL, restarts=Restarts(max_restarts=0))])
+    report(harness, "mail", Phase.READY)
+    (child,) = harness.fleet.children.values()
+    child.signal(signal.SIGKILL, to_all=True)
+    until(lambda: harness.fleet.reap() or harness.fleet.is_idle)
+    assert harness.fleet.slots["mail"].state == "errored"
+    assert not feeds_watchdog(harness)

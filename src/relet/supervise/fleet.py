@@ -184,9 +184,10 @@ class Fleet:
         """Return the summary of all program instances that is reported to systemd."""
         online = sum(slot.state in (SlotState.ONLINE, SlotState.STANDBY) for slot in self.slots.values())
         idle = not any(slot.wanted for slot in self.slots.values())
-        return SupervisorState(
-            online, len(self.slots), self.rolling is not None, ending, bool(online) or idle or ending
-        )
+        # A process that is draining or stopping may still run jobs, which systemd's watchdog would kill.
+        working = any(process.ready_at is not None for slot in self._all for process in slot.processes.values())
+        reloading = self.rolling is not None
+        return SupervisorState(online, len(self.slots), reloading, ending, working or reloading or idle or ending)
 
     @property
     def next_at(self) -> int:

@@ -35,7 +35,7 @@ class SupervisorState(NamedTuple):
     reloading: bool
     ending: bool
     is_healthy: bool
-    """True if at least one supervised process is online, or if none is supposed to run.
+    """True if a process is online or finishing its jobs, if a reload is under way, or if nothing is supposed to run.
 
     The systemd watchdog is pinged only while this is true.
     """
