@@ -14,7 +14,8 @@ from tests.support.programs import require_program
 
 def build_unit(folder: Path, *, user: str = "") -> tuple[str, ConfigParser]:
     command = [sys.executable, "-m", "relet", "up", "--folder", f"{folder}/it's 100% $here"]
-    text = "\n".join(unit(Service(command, folder, [folder / "a b"], 62 * SECOND, user))) + "\n"
+    service = Service(command, folder, [folder / "a b"], 62 * SECOND, user, reload_command=command, sets_pwd=True)
+    text = "\n".join(unit(service)) + "\n"
     parsed = ConfigParser(interpolation=None, strict=False, comment_prefixes="#")
     parsed.optionxform = str  # pyright: ignore[reportAttributeAccessIssue]  the documented way to keep case
     parsed.read_string(text)

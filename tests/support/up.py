@@ -84,7 +84,7 @@ class Up:
 
     def events(self, slot: str) -> list[dict[str, Any]]:
         """Return the events that the supervisor has logged for a slot."""
-        lines = (line.partition(" | ")[2] for line in self.said.splitlines() if line.startswith("supervisor"))
+        lines = (line for line in self.said.splitlines() if line.endswith('"up_process": "supervisor"}'))
         return [event for line in lines if (event := json.loads(line)).get("slot") == slot]
 
     # ── Shutdown

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 
+from msgspec.structs import replace
+
 from relet.errors import ReletError
 from relet.formats.redact import redact, redact_command
 from relet.formats.suggest import nearest
@@ -15,6 +17,7 @@ from relet.supervise.autoscale import RequestEstimate, Scaler, ScaleTo
 from relet.supervise.control import Answer, AskStatus, Delete, End, Reload, Reply, Request, Restart, Scale, Start, Stop
 from relet.supervise.fleet import Fleet
 from relet.supervise.program import Program, ProgramKind
+from relet.supervise.release_link import ReleaseFollower
 from relet.supervise.slot import INITIAL_REPORT, ProcessState, Slot, SlotState
 
 NEVER = FAR_FUTURE
@@ -27,11 +30,17 @@ class RequestHandler:
     """
 
     def __init__(
-        self, fleet: Fleet, read: Callable[[], Sequence[Program]], end: Callable[[], None], emit: Emitter
+        self,
+        fleet: Fleet,
+        read: Callable[[], Sequence[Program]],
+        end: Callable[[], None],
+        emit: Emitter,
+        follower: ReleaseFollower | None = None,
     ) -> None:
         """Set up the handler. `read` returns the configured programs, and `end` shuts the supervisor down."""
         self._fleet = fleet
         self._read_programs = read
+        self._follower = follower
         self._shut_down = end
         self._emit = emit
         self._programs: dict[str, Program] = {}
@@ -157,11 +166,14 @@ class RequestHandler:
             self._queued_reloads.setdefault(names, []).append(reply)
             return
         try:
-            programs = {program.name: program for program in self._read_programs()}
+            found, warning = self._read_for_reload()
         except ReletError as error:
             self._emit("up.not_reloaded", reason=str(error).replace("\n", " "))
             reply(Answer(False, str(error)))
             return
+        if warning:
+            self._emit("up.release_kept", reason=warning)
+        programs = {program.name: program for program in found}
         staying = [slot for slot in self._fleet.slots.values() if slot.program.name in programs]
         if unknown := _unknown_name_error(names, staying, programs):
             reply(Answer(False, unknown))
@@ -170,11 +182,15 @@ class RequestHandler:
         self._cron_due_at.clear()
         running = self._update_programs(old, programs)
         slots = [slot for slot in self._fleet.named(names) if slot.name in running]
-        self._fleet.reload(
-            slots,
-            "reload requested",
-            lambda trouble: reply(_aborted_reload_answer(trouble) if trouble else self._answer(names)),
-        )
+
+        def finish(error: str) -> None:
+            reply(_aborted_reload_answer(error) if error else replace(self._answer(names), warning=warning))
+
+        self._fleet.reload(slots, "reload requested", finish)
+
+    def _read_for_reload(self) -> tuple[Sequence[Program], str]:
+        """Return the programs to run, and a warning if they belong to an old release. Raises ReletError."""
+        return self._follower.follow(self._read_programs) if self._follower else (self._read_programs(), "")
 
     def _update_programs(self, old: dict[str, Program], new: dict[str, Program]) -> set[str]:
         """Add, remove and update programs to match the new configuration.

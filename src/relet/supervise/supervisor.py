@@ -23,6 +23,7 @@ from relet.supervise.fleet import Fleet, Printer
 from relet.supervise.perform import RequestHandler
 from relet.supervise.program import EXIT_UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
+from relet.supervise.release_link import ReleaseFollower
 from relet.supervise.slot import Slot
 from relet.supervise.state_dir import StateDirectory
 from relet.supervise.systemd import SystemdNotifier
@@ -51,11 +52,12 @@ class Supervisor:
         clock: Clock | None = None,
         *,
         patient: bool = False,
+        follower: ReleaseFollower | None = None,
     ) -> None:
         """Set up the supervisor. `read` returns the programs to run, and is called at the start and for each reload.
 
         The supervisor normally exits once all programs have finished or failed permanently. With `patient=True`, it
-        keeps running and waits for a reload.
+        keeps running and waits for a reload. With a `follower`, each reload first follows a link to the new release.
         """
         self.clock = clock or SystemClock()
         self._state_dir = state_dir
@@ -64,7 +66,9 @@ class Supervisor:
         self._patient = patient
         self._selector = DefaultSelector()
         self.fleet = Fleet(self._selector, ProcessRecord(state_dir.folder), printer, emit, self.clock, jitter())
-        self._requests = RequestHandler(self.fleet, read, self._escalate_shutdown, emit)
+        if follower is not None:
+            self.fleet.on_store_reported = follower.record_store
+        self._requests = RequestHandler(self.fleet, read, self._escalate_shutdown, emit, follower)
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
         self._signals: dict[int, None] = {}

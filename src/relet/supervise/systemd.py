@@ -25,6 +25,8 @@ The request is repeated until they are done.
 EXTEND_INTERVAL_US = 5 * SECOND
 STOP_MARGIN_US = 10 * SECOND
 """How much longer systemd's stop timeout is than the stop timeouts of the supervised programs."""
+RUNTIME_STATE_FOLDER = "%t/%N/up"
+"""A state directory that belongs to no release. systemd expands it to a path such as /run/shop/up."""
 
 
 class SupervisorState(NamedTuple):
@@ -119,14 +121,32 @@ class Service(msgspec.Struct, frozen=True):
 
     That unit starts before this service and stops after it.
     """
+    reload_command: Sequence[str] = ()
+    """The command for `systemctl reload`. Unlike a signal, it waits, and fails if the new code cannot start."""
+    title: str = ""
+    """The project's name, if it differs from that of its folder."""
+    sets_pwd: bool = False
+    """Whether `folder` leads through a link. The supervisor learns of the link from PWD, which systemd does not set."""
+    releases: Path | None = None
+    """The folder of all releases, if a deploy changes the link.
+
+    It is writable as a whole, because systemd resolves the links in `ReadWritePaths` only when the service starts.
+    """
+    uses_runtime_folder: bool = False
+    """Whether the supervisor's commands get `RUNTIME_STATE_FOLDER` as their `--folder`."""
+
+    @property
+    def name(self) -> str:
+        return self.title or self.folder.name
 
 
 def unit(service: Service) -> Iterator[str]:
     """Yield the lines of the supervisor's unit file."""
     folder = _escape_specifiers(str(service.folder))
+    state_flag = f" --folder {RUNTIME_STATE_FOLDER}" if service.uses_runtime_folder else ""
     yield from (
         "[Unit]",
-        f"Description=Background jobs of {_escape_specifiers(service.folder.name)}",
+        f"Description=Background jobs of {_escape_specifiers(service.name)}",
         "Wants=network-online.target",
         "After=network-online.target postgresql.service",
         *(f"{key}={service.node_unit}" for key in ("Wants", "After") if service.node_unit),
@@ -136,9 +156,10 @@ def unit(service: Service) -> Iterator[str]:
         "[Service]",
         "Type=notify",
         "NotifyAccess=main",
-        f"ExecStart={' '.join(_quote_argument(word, '$') for word in service.command)}",
-        "ExecReload=/bin/kill -HUP $MAINPID",
+        f"ExecStart={_command_line(service.command)}{state_flag}",
+        f"ExecReload={_command_line(service.reload_command)}{state_flag}",
         f"WorkingDirectory={folder}",
+        *([f"Environment={_quote_argument(f'PWD={service.folder}')}"] if service.sets_pwd else []),
         "# Put secrets, such as RELET_URL, into this file.",
         f"EnvironmentFile=-{folder}/relet.env",
         "Restart=always",
@@ -147,6 +168,7 @@ def unit(service: Service) -> Iterator[str]:
         "RestartPreventExitStatus=2 78",
         "WatchdogSec=30",
         "# The service is ready when its first worker is, which may have to wait for the store.",
+        "# This limit also applies to a reload, which may have to wait for Celery's running tasks.",
         "TimeoutStartSec=infinity",
         "# Give running jobs their grace period before anything is killed.",
         f"TimeoutStopSec={ceil((service.stop_us + STOP_MARGIN_US) / SECOND)}",
@@ -162,13 +184,13 @@ def node_unit(service: Service) -> Iterator[str]:
     folder = _escape_specifiers(str(service.folder))
     yield from (
         "[Unit]",
-        f"Description=Cluster node of {_escape_specifiers(service.folder.name)}",
+        f"Description=Cluster node of {_escape_specifiers(service.name)}",
         "Wants=network-online.target",
         "After=network-online.target",
         "StartLimitIntervalSec=0",
         "",
         "[Service]",
-        f"ExecStart={' '.join(_quote_argument(word, '$') for word in service.command)}",
+        f"ExecStart={_command_line(service.command)}",
         f"WorkingDirectory={folder}",
         f"EnvironmentFile=-{folder}/relet.env",
         "Restart=always",
@@ -195,7 +217,8 @@ def _hardening(service: Service) -> Iterator[str]:
     yield "RuntimeDirectoryPreserve=yes"
     yield "Environment=RELET_LOCK_DIR=%t/%N"
     yield "# Add the folders that your jobs write to."
-    yield f"ReadWritePaths={' '.join(_quote_argument(str(folder)) for folder in (service.folder, *service.writes))}"
+    writable = (service.releases or service.folder, *service.writes)
+    yield f"ReadWritePaths={' '.join(_quote_argument(str(folder)) for folder in writable)}"
     yield from (
         "ProtectSystem=strict",
         "ProtectHome=read-only",
@@ -214,6 +237,10 @@ def _hardening(service: Service) -> Iterator[str]:
         "SystemCallArchitectures=native",
         "",
     )
+
+
+def _command_line(words: Sequence[str]) -> str:
+    return " ".join(_quote_argument(word, "$") for word in words)
 
 
 def _escape_specifiers(text: str) -> str:

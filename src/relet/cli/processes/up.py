@@ -1,7 +1,6 @@
 """`relet up`: run workers and the web server under a supervisor. Its subcommands control the running supervisor.
 
-`relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml. `relet up systemd` prints a
-unit that runs `relet up` as a service.
+`relet up import` converts a PM2 ecosystem file or a Procfile to sections of relet.toml.
 """
 
 from __future__ import annotations
@@ -16,15 +15,17 @@ from contextlib import ExitStack, closing
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO, cast
 
 from msgspec.structs import replace
 
-from relet.cli.exits import CommandError, Exit
+from relet.cli.exits import CommandError, Exit, to_command_error
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags, add_store_flags, positive_int
 from relet.cli.processes.up_dev import AutoReloader, DevEnvironment
+from relet.cli.processes.up_json import JsonMessages
 from relet.cli.processes.up_status import (
+    SUPERVISOR_NAME,
     Console,
     ConsolePrinter,
     add_log_subcommands,
@@ -34,6 +35,7 @@ from relet.cli.processes.up_status import (
     send_request,
     state_dir_of,
 )
+from relet.cli.processes.up_systemd import configure_systemd
 from relet.errors import ReletError, SettingsError, UsageError
 from relet.introspection.stdlib import set_exit_code
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
@@ -52,7 +54,8 @@ from relet.supervise.control import (
     call_supervisor,
 )
 from relet.supervise.program import Program
-from relet.supervise.state_dir import FOLDER
+from relet.supervise.release_link import ReleaseFollower, ReleaseLink
+from relet.supervise.state_dir import FOLDER, StateDirectory
 
 if TYPE_CHECKING:
     from relet.supervise.pm2_import import Imported
@@ -128,6 +131,27 @@ def run(args: Namespace, out: Output) -> int | None:
     for name, value in (("RELET_URL", args.url), ("RELET_APP", args.app)):
         if value:
             os.environ[name] = value  # Set the variable in this process, so that all supervised processes inherit it.
+    if not _writes_json(args, out):
+        return _start(args, out, out)
+    messages = replace(out, stderr=cast("TextIO", JsonMessages(out.stderr, SUPERVISOR_NAME)))
+    try:
+        return _start(args, out, messages)
+    except (CommandError, ReletError) as error:
+        problem = error if isinstance(error, CommandError) else to_command_error(error)
+        messages.error(*problem.lines)
+        return problem.status
+
+
+def _writes_json(args: Namespace, out: Output) -> bool:
+    """Return whether the output goes to a log collector that expects JSON."""
+    try:
+        return not (args.daemon or out.quiet or out.stderr.isatty()) and Settings.load().log_format == "json"
+    except UsageError:
+        return False  # The start reports the invalid settings.
+
+
+def _start(args: Namespace, out: Output, messages: Output) -> int | None:
+    """Check the configuration, and run the supervisor. The command's own messages go to `messages`."""
     try:
         read = _make_config_reader(args, out)
         names = {program.name for program in read()}
@@ -135,10 +159,10 @@ def run(args: Namespace, out: Output) -> int | None:
     except UsageError as error:
         raise CommandError(Exit.CONFIGURATION, *str(error).split("\n", 2)) from None
     if names == {"primary", "backup"} and find_spec("uvicorn") is None:
-        out.info("starting without the dashboard; to add it: pip install 'relet[web]'")
+        messages.info("starting without the dashboard; to add it: pip install 'relet[web]'")
     if args.dev:
         mocks = "off" if settings.mock == "0" else "on (RELET_MOCK=0 turns them off)"
-        out.info(f"development: mocks are {mocks}; new processes take over when a file changes")
+        messages.info(f"development: mocks are {mocks}; new processes take over when a file changes")
     elif settings.mock == "1":
         raise CommandError(
             Exit.CONFIGURATION,
@@ -146,7 +170,7 @@ def run(args: Namespace, out: Output) -> int | None:
             "Jobs would succeed without calling the real services. Nothing was started.",
             "Unset it, use relet up --dev, or set RELET_MOCK=always to allow mocks here.",
         )
-    return _start_daemon(args, out) if args.daemon else _supervise(args, read, settings, out)
+    return _start_daemon(args, out) if args.daemon else _supervise(args, read, settings, out, messages)
 
 
 def _make_config_reader(args: Namespace, out: Output) -> Callable[[], list[Program]]:
@@ -156,21 +180,27 @@ def _make_config_reader(args: Namespace, out: Output) -> Callable[[], list[Progr
     """
     from relet.supervise.config import TABLE
 
-    config_source = find_other_table(TABLE, Path.cwd())
+    _, config_file = find_other_table(TABLE, Path.cwd()) or (None, None)
+    if config_file is not None and (link := _link_to_follow(args)):
+        config_file = link.through(config_file)
     variables = DevEnvironment(project_dir(Path.cwd()), os.environ, colour=out.style.colour) if args.dev else None
 
     def read() -> list[Program]:
         # The configuration file may be missing briefly, for example during a git checkout.
         # Refuse to reload without it, instead of switching to the default programs.
-        if config_source is not None and not config_source[1].exists():
+        if config_file is not None and not config_file.exists():
             raise SettingsError(
-                f"The configuration file {config_source[1]} is missing.\nNothing was changed.\nRestore it, and reload."
+                f"The configuration file {config_file} is missing.\nNothing was changed.\nRestore it, and reload."
             )
         if variables is not None:
             variables.read()
         return _select_programs(args.only)
 
     return read
+
+
+def _link_to_follow(args: Namespace) -> ReleaseLink | None:
+    return None if args.dev else ReleaseLink.find()  # Development mode watches the files of one folder.
 
 
 def _select_programs(only: Sequence[str] | None) -> list[Program]:
@@ -189,7 +219,9 @@ def _select_programs(only: Sequence[str] | None) -> list[Program]:
     return [program for program in by_name.values() if not only or program.name in only]
 
 
-def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Settings, out: Output) -> int:
+def _supervise(
+    args: Namespace, read: Callable[[], list[Program]], settings: Settings, out: Output, messages: Output
+) -> int:
     """Run the supervisor in this process, and return its exit status.
 
     On a terminal, output is both shown and written to log files. Without a terminal it goes only to stderr, where a
@@ -200,7 +232,11 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     from relet.supervise.supervisor import Supervisor
 
     state_dir = state_dir_of(args)
-    console = None if out.quiet else Console(out.stderr, out.style)
+    link = _link_to_follow(args)
+    if link is not None and not state_dir.folder.is_relative_to(link.path):
+        state_dir = StateDirectory(state_dir.folder.resolve())  # A reload may change the working directory.
+    follower = link and ReleaseFollower(link, read())
+    console = None if out.quiet else Console(out.stderr, out.style, as_json=_writes_json(args, out))
     logs = LogFolder(state_dir.logs) if out.quiet or out.stderr.isatty() else None
     with ExitStack() as stack:
         printer = stack.enter_context(closing(ConsolePrinter(console, logs)))
@@ -212,8 +248,8 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
             if not args.no_node:
                 stack.enter_context(keep_node_running(settings.url, printer))
             # `relet up --daemon` has a startup timeout, so spend at most half of it waiting for the other nodes.
-            wait_until_joined(settings.url, out, DAEMON_START_TIMEOUT_US // 2 if out.quiet else None)
-        supervisor = Supervisor(read, state_dir, printer, emit, patient=args.dev)
+            wait_until_joined(settings.url, messages, DAEMON_START_TIMEOUT_US // 2 if out.quiet else None)
+        supervisor = Supervisor(read, state_dir, printer, emit, patient=args.dev, follower=follower)
         if args.dev:
             stack.enter_context(closing(AutoReloader(project_dir(Path.cwd()), supervisor.post, emit, supervisor.clock)))
         return supervisor.run()
@@ -265,6 +301,8 @@ def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Na
     if request in (Reload, Restart):
         warn_about_incompatible_jobs(out)
     answer = send_request(args, request(names))
+    if answer.warning:
+        out.info(answer.warning)
     if request is Delete and out.form == "text":
         out.info(f"deleted {', '.join(names) or 'all'}, until the configuration is reloaded: relet up reload")
     else:
@@ -316,7 +354,7 @@ def _find_incompatible_jobs(settings: Settings) -> list[tuple[str, str]]:
         ]
 
 
-# ── Subcommands that print configuration ──
+# ── `relet up import` ──
 
 
 _PROCFILE = re.compile(r"procfile(\..+)?|.+\.procfile", re.IGNORECASE)
@@ -361,69 +399,3 @@ def _import_programs(file: Path, environment: str) -> list[Imported]:
         replace(program, section={**program.section, "env_file": env_path}) if program.name else program
         for program in from_procfile(text, read_env_file(env))
     ]
-
-
-def configure_systemd(parser: Parser) -> None:
-    parser.set_handler(run_systemd)
-    parser.add_argument(
-        "--user",
-        metavar="NAME",
-        default="",
-        help="print a system unit that runs as this user (default: a user unit)",
-    )
-    parser.add_argument("--node", action="store_true", help="print the unit that runs the cluster node instead")
-
-
-def run_systemd(args: Namespace, out: Output) -> None:
-    from relet.supervise.config import longest_stop_us, programs
-    from relet.supervise.systemd import Service, node_unit, unit
-
-    folder = project_dir(Path.cwd()).resolve()
-    url = Settings.load().url
-    state_dir = state_dir_of(args).folder
-    writable = [path.resolve() for path in (_data_folder(url, folder), state_dir)]
-    extra_folders = list(dict.fromkeys(path for path in writable if not path.is_relative_to(folder)))
-    # Imported here so that the `relet up` supervisor can load this module without loading the database code.
-    from relet.store.open import is_cluster
-
-    relet = [sys.executable, "-m", "relet"]
-    node = f"{folder.name}-node" if is_cluster(url) else ""
-    if args.node and not node:
-        raise CommandError(
-            Exit.USAGE, "this project has no cluster.toml", "Next: relet cluster init, or leave out --node"
-        )
-    if args.node:
-        lines = node_unit(Service([*relet, "cluster", "node"], folder, extra_folders, 0, args.user))
-    else:
-        stop_us = max(map(longest_stop_us, programs(folder)), default=0)
-        flags = [*(["--folder", str(state_dir.resolve())] if args.folder else []), *(["--no-node"] if node else [])]
-        lines = unit(
-            Service([*relet, "up", *flags], folder, extra_folders, stop_us, args.user, node and f"{node}.service")
-        )
-    for line in lines:
-        out.line(line)
-    _print_install_advice(args.user, node if args.node else folder.name, out)
-    if node and not args.node:
-        out.info(f"It needs {node}.service, which the same command prints with --node")
-
-
-def _data_folder(url: str, project: Path) -> Path:
-    from relet.store.open import is_cluster, sqlite_file
-
-    if is_cluster(url):
-        from relet.store.cluster.config import locate
-
-        return locate(url).folder(1).path.parent
-    file = sqlite_file(url)
-    return (project / file).parent if file else project
-
-
-def _print_install_advice(user: str, name: str, out: Output) -> None:
-    """Print how to install the systemd unit.
-
-    Use stderr, because stdout holds the unit and may be redirected to a file.
-    """
-    manager, file = ("systemctl", "/etc/systemd/system") if user else ("systemctl --user", "~/.config/systemd/user")
-    out.info(f"Write it to {file}/{name}.service, then: {manager} daemon-reload && {manager} enable --now {name}")
-    if not user:
-        out.info("To keep it running after you log out: loginctl enable-linger")

@@ -1,7 +1,7 @@
 """Show the processes that `relet up` supervises, and their output.
 
 The output appears in the supervisor's terminal and through `relet up logs`. Each line is prefixed with the coloured
-name of the process that printed it. The code calls such a process a slot.
+name of the process that printed it, unless the output is JSON. The code calls such a process a slot.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import TextIO, cast
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Column, Output, Style, format_table
 from relet.cli.parser import Parser, Subcommands, positive_int
+from relet.cli.processes.up_json import json_line
 from relet.cli.screen import can_draw, full_screen
 from relet.formats.duration import format_us
 from relet.logs.output import LineWriter
@@ -28,6 +29,7 @@ from relet.runtime.clock import MS, SECOND, pause
 from relet.settings.sources import project_dir
 from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
 from relet.supervise.logfiles import SUFFIX, LogFolder, Logs, SlotLine, flush
+from relet.supervise.release_link import ReleaseLink
 from relet.supervise.state_dir import FOLDER, StateDirectory
 
 # ── `relet up status` and `relet up describe` ──
@@ -44,7 +46,16 @@ def state_dir_of(args: Namespace) -> StateDirectory:
 
 def send_request(args: Namespace, request: Request) -> Answer:
     """Send a request to the supervisor and return its reply. Raises CommandError if it refuses."""
-    answer = call_supervisor(state_dir_of(args), request)
+    state_dir = state_dir_of(args)
+    if not args.folder and (link := ReleaseLink.find()) and not state_dir.answers():
+        raise CommandError(
+            Exit.REFUSED,
+            f"No supervisor runs in {state_dir.folder}.",
+            f"Nothing was changed. {link.path} is a link, so one may have been started in an earlier release.",
+            "Name its folder with --folder, such as that release's .relet, or /run/UNIT/up under systemd.",
+            "If none is running, start one with a folder outside the releases: relet up --folder PATH",
+        )
+    answer = call_supervisor(state_dir, request)
     if not answer.good:
         raise CommandError(Exit.REFUSED, *answer.said.split("\n"))
     return answer
@@ -190,25 +201,30 @@ class Console:
     If the stream's reader is too slow, lines are dropped and counted.
     """
 
-    def __init__(self, stream: TextIO, style: Style) -> None:
+    def __init__(self, stream: TextIO, style: Style, *, as_json: bool = False) -> None:
         self._stream = stream
+        self._as_json = as_json
         self._names = SlotPrefixes(style)
         self._lines = LineWriter[str](self._write)
 
     def print(self, slot: str, line: bytes) -> None:
         """Queue one line of output from the supervised process named `slot`."""
-        self._lines.add(f"{self._names(slot)} {line.decode(errors='replace').rstrip()}")
+        text = line.decode(errors="replace").rstrip()
+        self._lines.add(json_line(slot, text) if self._as_json else f"{self._names(slot)} {text}")
 
     def close(self) -> None:
         """Write out any buffered output, waiting at most one second."""
         self._lines.close()
 
     def _write(self, lines: list[str], dropped: int) -> None:
-        notice = (
-            [f"{dropped} lines are not shown here: the terminal is too slow. See: relet up logs"] if dropped else []
-        )
+        notice = [self._describe_dropped(dropped)] if dropped else []
         self._stream.write("\n".join([*lines, *notice]) + "\n")
         self._stream.flush()
+
+    def _describe_dropped(self, count: int) -> str:
+        if self._as_json:
+            return json_line(SUPERVISOR_NAME, f"{count} log lines were dropped because the log was read too slowly")
+        return f"{count} lines are not shown here: the terminal is too slow. See: relet up logs"
 
 
 class ConsolePrinter:

@@ -1,0 +1,157 @@
+"""Follow a symbolic link, such as `current`, that each deploy points at a new release.
+
+A process's working directory is always the link's target. Only the variable PWD shows that the link exists.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from relet.errors import ReletError, SettingsError
+from relet.settings import Settings
+from relet.supervise.program import Program
+
+_STORE_DIFFERS = (
+    "it would not use the store in {path}. Stop `relet up`, keep that store outside the releases, and start it again. "
+    "Give the store's absolute path in its URL, or for a cluster as `folder` in cluster.toml"
+)
+_PYTHON_DIFFERS = (
+    "it does not use the Python in {path}, and a reload cannot change that. Restart `relet up` with the new release's "
+    "Python, or keep one virtual environment outside the releases"
+)
+
+
+class ReleaseLink:
+    """The symbolic link through which this process has entered its working directory."""
+
+    def __init__(self, path: Path, entered: Path) -> None:
+        """`entered` is the working directory as PWD names it, which is the link `path` or a folder below it."""
+        self.path = path
+        self.entered = entered
+        self.release = path.resolve()
+        """The release that this process is in. After a deploy, the link leads to another."""
+
+    @classmethod
+    def find(cls) -> ReleaseLink | None:
+        """Return the last link in the path of the working directory, or None if PWD has no link or is outdated."""
+        entered = Path(os.environ.get("PWD", ""))
+        with suppress(OSError):
+            if entered.is_absolute() and entered.samefile("."):
+                return next((cls(path, entered) for path in (entered, *entered.parents) if path.is_symlink()), None)
+        return None
+
+    def through(self, path: Path) -> Path:
+        """Rewrite a path inside the release so that it leads through the link. Other paths stay as they are."""
+        return self.path / path.relative_to(self.release) if path.is_relative_to(self.release) else path
+
+    @property
+    def releases(self) -> Path | None:
+        """The folder of all releases, or None if the target is not below the link's own folder.
+
+        Such a link usually leads to another disk, as does one at the top level, and is never changed.
+        """
+        parent = self.path.parent.resolve()
+        return self.release.parent if self.release.is_relative_to(parent) and parent != parent.parent else None
+
+
+class ReleaseFollower:
+    """Moves the supervisor into the release that a link leads to, unless that would change the store or the Python."""
+
+    def __init__(self, link: ReleaseLink, programs: Sequence[Program]) -> None:
+        self._link = link
+        self._folder = Path.cwd()
+        self._python = link.through(Path(sys.prefix))
+        self._python_target = Path(sys.prefix).resolve()
+        self._configured_stores = set(_configured_stores(programs))
+        self._reported_stores: dict[Path, Path] = {}
+        """The SQLite files that workers have reported, as paths through the link, and where each one first led.
+
+        Only a worker knows a URL that is written in the application's code.
+        """
+
+    def record_store(self, file: str) -> None:
+        """Remember the SQLite file of a worker, so that a later release must lead to the same file."""
+        path = self._link.through(Path(file))
+        if path.is_relative_to(self._link.path) and path not in self._reported_stores:
+            self._reported_stores[path] = Path(file).resolve()
+
+    def follow(self, read: Callable[[], Sequence[Program]]) -> tuple[Sequence[Program], str]:
+        """Enter the link's release, and return the programs that `read` finds there, with an empty string.
+
+        If the old release must be kept, return its programs and a warning instead. Raises ReletError if the
+        configuration cannot be read, and then also keeps the old release.
+        """
+        release = self._link.path.resolve()
+        folder = self._link.entered.resolve()
+        _enter(folder)
+        try:
+            programs = read()
+        except ReletError:
+            with suppress(OSError):  # The old release may have been deleted.
+                os.chdir(self._folder)
+            raise
+        stores = set(_configured_stores(programs))
+        if folder != self._folder and (obstacle := self._find_obstacle(stores)):
+            _enter(self._folder)
+            return read(), f"keeping the old release {self._link.release} instead of {release}, because {obstacle}"
+        _move_python_path(self._link.release, release)
+        self._link.release = release
+        self._folder = folder
+        self._configured_stores = stores
+        return programs, ""
+
+    def _find_obstacle(self, configured_stores: set[Path]) -> str:
+        """Return why the new release cannot take over, with the remedy, or an empty string if it can."""
+        abandoned = self._configured_stores - configured_stores
+        abandoned |= {target for path, target in self._reported_stores.items() if path.resolve() != target}
+        # The settings name a default file even if the application's code uses another store. That file does not exist.
+        if store := min(filter(os.path.exists, abandoned), default=None):
+            return _STORE_DIFFERS.format(path=store)
+        return _PYTHON_DIFFERS.format(path=self._python_target) if self._python.resolve() != self._python_target else ""
+
+
+def local_store(url: str, folder: Path) -> Path | None:
+    """Return a store's SQLite file or its cluster's folder, or None if it has neither. Raises SettingsError.
+
+    A relative URL starts at `folder`.
+    """
+    # The imports are inside the function, because the commands that only control a supervisor do not need them.
+    from relet.store.open import is_cluster, sqlite_file
+
+    if is_cluster(url):
+        from relet.store.cluster.config import locate
+
+        return locate(url, folder).folder(1).path.parent
+    file = sqlite_file(url)
+    return folder / file if file else None
+
+
+def _configured_stores(programs: Sequence[Program]) -> Iterator[Path]:
+    for program in programs:
+        folder = Path.cwd() / program.cwd
+        with suppress(ReletError):  # A program that does not use Relet need not have valid settings.
+            if store := local_store(Settings.load(env={**os.environ, **program.env}, cwd=folder).url, folder):
+                yield store.resolve()
+
+
+def _enter(folder: Path) -> None:
+    try:
+        os.chdir(folder)
+    except OSError as error:
+        raise SettingsError(
+            f"The release {folder} cannot be entered: {error.strerror}.\nNothing was changed.\n"
+            "Restore it, or point the link at another release, and reload."
+        ) from None
+
+
+def _move_python_path(old: Path, new: Path) -> None:
+    """Replace the old release in PYTHONPATH. Django's `manage.py relet up` puts it there."""
+    if old != new and "PYTHONPATH" in os.environ:
+        os.environ["PYTHONPATH"] = os.pathsep.join(
+            str(new / Path(entry).relative_to(old)) if Path(entry).is_relative_to(old) else entry
+            for entry in os.environ["PYTHONPATH"].split(os.pathsep)
+        )

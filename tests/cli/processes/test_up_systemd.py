@@ -1,0 +1,70 @@
+"""The unit that `relet up systemd` prints in an ordinary folder, and behind a link."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.releases import Site
+
+UP = f"{sys.executable} -m relet up"
+
+
+@pytest.fixture
+def site(cli, tmp_path, monkeypatch):  # noqa: ARG001  `cli` changes the directory, so it must come first
+    (tmp_path / "shop").mkdir()
+    site = Site(tmp_path / "shop")
+    site.upload(1, {"relet.toml": f'url = "sqlite:///{site.shared}/jobs.db"'})
+    site.switch(1)
+    monkeypatch.chdir(site.current)
+    monkeypatch.setenv("PWD", str(site.current))
+    return site
+
+
+def test_reload_waits_without_a_time_limit(cli, tmp_path):
+    lines = cli("up", "systemd", "--folder", "state").out.splitlines()
+    assert f"ExecReload={UP} reload --folder {tmp_path}/state" in lines
+    assert "TimeoutStartSec=infinity" in lines
+    assert not [line for line in lines if "PWD" in line]
+
+
+def test_unit_names_the_link_and_can_write_to_later_releases(cli, site):
+    printed = cli("up", "systemd", "--user", "jobs")
+    assert {
+        f"ExecStart={UP} --folder %t/%N/up",
+        f"ExecReload={UP} reload --folder %t/%N/up",
+        f"WorkingDirectory={site.current}",
+        f"Environment=PWD={site.current}",
+        f"EnvironmentFile=-{site.current}/relet.env",
+        f"ReadWritePaths={site.folder}/releases {site.shared}",
+    } <= set(printed.out.splitlines())
+    assert "releases/1" not in printed.out
+    assert "/shop.service" in printed.err
+    assert "--folder /run/shop/up" in printed.err
+
+
+def test_folder_outside_the_releases_is_kept(cli, site):
+    assert f"ExecReload={UP} reload --folder {site.shared}\n" in cli("up", "systemd", "--folder", str(site.shared)).out
+
+
+def test_store_and_python_inside_a_release_get_advice(cli, site, monkeypatch):
+    Path("relet.toml").write_text("")
+    Path("relet.db").touch()
+    monkeypatch.setattr(sys, "prefix", f"{site.release(1)}/.venv")
+    monkeypatch.setattr(sys, "executable", f"{site.release(1)}/.venv/bin/python")
+    printed = cli("up", "systemd")
+    assert f"ExecStart={site.current}/.venv/bin/python " in printed.out
+    assert "Move it out of the releases" in printed.err
+    assert "systemctl restart" in printed.err
+
+
+def test_link_to_another_disk_neither_moves_the_state_nor_widens_the_sandbox(cli, tmp_path, monkeypatch):
+    project, link = tmp_path / "disk" / "shop", tmp_path / "srv" / "app"
+    project.mkdir(parents=True)
+    link.parent.mkdir()
+    link.symlink_to(project)
+    monkeypatch.chdir(link)
+    monkeypatch.setenv("PWD", str(link))
+    printed = cli("up", "systemd", "--user", "jobs")
+    assert {f"ExecStart={UP}", f"WorkingDirectory={link}", f"ReadWritePaths={link}"} <= set(printed.out.splitlines())
+    assert "/shop.service" in printed.err

@@ -1,0 +1,195 @@
+"""A reload follows the link `current` to a new release, unless that would change the store or the Python."""
+
+import os
+import shutil
+import signal
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relet import App
+from relet.errors import SettingsError
+from relet.store.cluster.members import plan
+from relet.supervise.config import programs
+from relet.supervise.release_link import ReleaseFollower, ReleaseLink
+from tests.support.releases import Site
+from tests.support.waiting import until
+
+WORKER = "[up.main]\n"
+RELATIVE = f'url = "sqlite:///jobs.db"\n{WORKER}'
+TASKS = "from relet import App\napp = App({url!r})\n@app.task\ndef release() -> int:\n    return {number}\n"
+
+
+@pytest.fixture
+def site(tmp_path):
+    return Site(tmp_path)
+
+
+@pytest.fixture
+def enter(site, monkeypatch):
+    """Return a function that uploads two releases with the same files, and enters the first through the link."""
+
+    def enter(files):
+        for number in (1, 2):
+            site.upload(number, files)
+        site.switch(1)
+        monkeypatch.delenv("RELET_URL", raising=False)
+        monkeypatch.chdir(site.current)
+        monkeypatch.setenv("PWD", str(site.current))
+
+    return enter
+
+
+def read():
+    return programs(Path.cwd())
+
+
+def new_follower() -> ReleaseFollower:
+    link = ReleaseLink.find()
+    assert link is not None
+    return ReleaseFollower(link, read())
+
+
+def deploy(site: Site, follower: ReleaseFollower, number: int = 2) -> tuple[str, str]:
+    """Return the name of the release that the supervisor is in after a reload, and its warning."""
+    site.switch(number)
+    _, warning = follower.follow(read)
+    return Path.cwd().name, warning
+
+
+def test_programs_of_the_new_release_start_there(site, enter):
+    enter({"relet.toml": '[up.shop]\ncommand = "sleep 1"\n'})
+    follower = new_follower()
+    site.switch(2)
+    (shop,), warning = follower.follow(read)
+    assert (Path.cwd(), shop.cwd, warning) == (site.release(2), str(site.release(2)), "")
+
+
+def test_link_above_the_project_is_followed(site, enter, monkeypatch):
+    enter({"relet.toml": WORKER})
+    for number in (1, 2):
+        (site.release(number) / "backend").mkdir()
+    monkeypatch.chdir("backend")
+    monkeypatch.setenv("PWD", str(site.current / "backend"))
+    deploy(site, new_follower())
+    assert Path.cwd() == site.release(2) / "backend"
+
+
+def test_outdated_pwd_is_ignored(site, enter, monkeypatch):
+    enter({})
+    monkeypatch.chdir(site.shared)
+    assert ReleaseLink.find() is None
+
+
+@pytest.mark.parametrize(
+    ("files", "store"),
+    [
+        ({"relet.toml": RELATIVE}, "jobs.db"),
+        ({"relet.toml": WORKER}, "relet.db"),
+        ({"relet.toml": '[up.c]\ncommand = "celery"\nenv_file = "e"', "e": "RELET_URL=sqlite:///c.db"}, "c.db"),
+    ],
+    ids=["setting", "default", "env_file"],
+)
+def test_old_release_is_kept_if_its_store_is_inside_it(site, enter, files, store):
+    enter(files)
+    follower = new_follower()
+    Path(store).touch()
+    release, warning = deploy(site, follower)
+    assert release == "1"
+    assert f"would not use the store in {site.release(1) / store}" in warning
+    assert deploy(site, follower) == (release, warning)
+
+
+@pytest.mark.parametrize("named_by", ["settings", "code"])
+def test_store_that_is_linked_into_each_release_is_the_same_store(site, enter, named_by):
+    enter({"relet.toml": RELATIVE if named_by == "settings" else WORKER})
+    (site.shared / "jobs.db").touch()
+    for number in (1, 2):
+        (site.release(number) / "jobs.db").symlink_to(site.shared / "jobs.db")
+    follower = new_follower()
+    if named_by == "code":
+        follower.record_store(str(Path("jobs.db").absolute()))
+    assert deploy(site, follower) == ("2", "")
+    shutil.rmtree(site.release(1))
+    site.upload(3, {"relet.toml": Path("relet.toml").read_text()})
+    release, warning = deploy(site, follower, 3)
+    assert release == "2"
+    assert str(site.shared / "jobs.db") in warning
+
+
+@pytest.mark.parametrize(("folder", "expected"), [("data", "1"), ("../../shared", "2")])
+def test_cluster_folder_must_stay_the_same(site, enter, folder, expected):
+    enter({"relet.toml": WORKER})
+    plan(Path("cluster.toml"), ["127.0.0.1:9000", "127.0.0.1:9010", "127.0.0.1:9020"], folder, 1).write()
+    shutil.copy("cluster.toml", site.release(2))
+    Path(folder).mkdir(exist_ok=True)
+    release, warning = deploy(site, new_follower())
+    assert (release, bool(warning)) == (expected, expected == "1")
+
+
+@pytest.mark.parametrize("named", ["releases/1", "current"])
+def test_old_release_is_kept_if_each_has_its_own_python(site, enter, monkeypatch, named):
+    enter({"relet.toml": WORKER})
+    monkeypatch.setattr(sys, "prefix", str(site.folder / named / ".venv"))
+    release, warning = deploy(site, new_follower())
+    assert release == "1"
+    assert "Restart `relet up`" in warning
+
+
+def test_python_path_moves_to_the_new_release(site, enter, monkeypatch):
+    enter({"relet.toml": WORKER})
+    monkeypatch.setenv("PYTHONPATH", f"{site.release(1)}/apps:{site.shared}")
+    deploy(site, new_follower())
+    assert os.environ["PYTHONPATH"] == f"{site.release(2)}/apps:{site.shared}"
+
+
+@pytest.mark.parametrize(("number", "message"), [(2, "not valid TOML"), (3, "cannot be entered")])
+def test_unreadable_release_changes_nothing(site, enter, number, message):
+    enter({"relet.toml": WORKER})
+    (site.release(2) / "relet.toml").write_text("[up")
+    with pytest.raises(SettingsError, match=message):
+        deploy(site, new_follower(), number)
+    assert Path.cwd() == site.release(1)
+
+
+def upload_both(site: Site, url: str) -> None:
+    for number in (1, 2):
+        site.upload(number, {"relet.toml": WORKER, "tasks.py": TASKS.format(url=url, number=number)})
+    site.switch(1)
+
+
+def running_release(app: App) -> int:
+    return app.enqueue_by_name("tasks.release", {}).result("45s")
+
+
+@pytest.mark.slow
+def test_sighup_loads_the_new_release_although_the_old_one_is_deleted(site):
+    url = f"sqlite:///{site.shared}/jobs.db"
+    upload_both(site, url)
+    with site.supervising("--folder", "../../shared/up", state=site.shared / "up") as up, closing(App(url)) as app:
+        assert running_release(app) == 1
+        site.switch(2)
+        shutil.rmtree(site.release(1))
+        up.send_signal(signal.SIGHUP)
+        until(lambda: running_release(app) == 2)
+        assert site.relet("up", "status", "--folder", "../../shared/up").returncode == 0
+
+
+@pytest.mark.slow
+def test_relative_url_in_the_code_keeps_the_old_release_and_opens_no_empty_store(site):
+    upload_both(site, "sqlite:///jobs.db")
+    state = site.release(1) / ".relet"
+    with site.supervising(state=state), closing(App(f"sqlite:///{site.release(1)}/jobs.db")) as app:
+        until(lambda: site.relet("up", "status", "--ready").returncode == 0)
+        site.switch(2)
+        lost = site.relet("up", "reload")
+        assert lost.returncode == 4
+        assert lost.stderr.index("--folder") < lost.stderr.lower().index("start one")
+        reloaded = site.relet("up", "reload", "--folder", str(state))
+        assert reloaded.returncode == 0
+        assert "keeping the old release" in reloaded.stderr
+        until(lambda: "WARNING  keeping the old release" in site.log)
+        assert running_release(app) == 1
+    assert not list(site.release(2).glob("*.db"))
