@@ -85,9 +85,9 @@ class ReleaseFollower:
         If the old release must be kept, return its programs and a warning instead. Raises ReletError if the
         configuration cannot be read, and then also keeps the old release.
         """
+        _enter(self._link.entered)
+        folder = Path.cwd()
         release = self._link.path.resolve()
-        folder = self._link.entered.resolve()
-        _enter(folder)
         try:
             programs = read()
         except ReletError:

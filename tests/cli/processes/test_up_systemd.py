@@ -11,7 +11,7 @@ UP = f"{sys.executable} -m relet up"
 
 
 @pytest.fixture
-def site(cli, tmp_path, monkeypatch):  # noqa: ARG001  `cli` changes the directory, so it must come first
+def site(cli, tmp_path, monkeypatch):  # `cli` changes the directory, so it must come first
     (tmp_path / "shop").mkdir()
     site = Site(tmp_path / "shop")
     site.upload(1, {"relet.toml": f'url = "sqlite:///{site.shared}/jobs.db"'})
