@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -38,3 +39,20 @@ def test_systemd_watchdog_is_pinged_only_if_enabled_for_this_process(tmp_path: P
         assert [systemd.recv(100) for _ in range(2)] == [b"READY=1", b"STATUS=1 of 1 slots are online"]
         with pytest.raises(BlockingIOError):
             systemd.recv(100)
+
+
+def test_end_of_a_reload_is_sent_later_if_systemd_is_too_busy_to_receive_it(tmp_path: Path) -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "notify"))
+        systemd.setblocking(False)
+        notify = SystemdNotifier({"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": str(2 * SECOND)})
+        online = UNHEALTHY._replace(online=1, is_healthy=True)
+        for second in range(5000):  # The pings fill the socket's queue.
+            notify.update(online._replace(reloading=True), second * SECOND)
+        notify.update(online, 5000 * SECOND)
+        with suppress(BlockingIOError):
+            while systemd.recv(100):
+                pass
+        notify.update(online, 5000 * SECOND)
+        notify.close()
+        assert systemd.recv(100) == b"READY=1"

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Iterator, MutableMapping, Sequence
-from contextlib import suppress
 from math import ceil
 from pathlib import Path
 from typing import NamedTuple
@@ -62,6 +61,11 @@ class SystemdNotifier:
         self._pinged_at = 0
         self._extended_at = 0
         self._ready = False
+        self._unsent: dict[str, bytes] = {}
+        """The latest message of each kind that systemd has not received yet, oldest first.
+
+        A send must not block, but a lost READY=1 would make systemd wait for ever.
+        """
         self._previous_state = SupervisorState(0, 0, False, False, True)
 
     @property
@@ -79,29 +83,38 @@ class SystemdNotifier:
             return
         before, self._previous_state = self._previous_state, state
         if state.reloading and not before.reloading:
-            self._send("RELOADING=1", f"MONOTONIC_USEC={now}")
+            self._queue("RELOADING=1", f"MONOTONIC_USEC={now}")
         if (state.online and not self._ready) or (before.reloading and not state.reloading):
             self._ready = True
-            self._send("READY=1")
+            self._queue("READY=1")
         if state.ending and not before.ending:
-            self._send("STOPPING=1")
+            self._queue("STOPPING=1")
         if state != before:
-            self._send(f"STATUS={state.online} of {state.slots} slots are online")
+            self._queue(f"STATUS={state.online} of {state.slots} slots are online")
         if state.ending and now - self._extended_at >= EXTEND_INTERVAL_US:
             self._extended_at = now
-            self._send(f"EXTEND_TIMEOUT_USEC={EXTEND_US}")
+            self._queue(f"EXTEND_TIMEOUT_USEC={EXTEND_US}")
         if self._ping_interval_us and now - self._pinged_at >= self._ping_interval_us and state.is_healthy:
             self._pinged_at = now
-            self._send("WATCHDOG=1")
+            self._queue("WATCHDOG=1")
+        self._flush(self._socket)
 
     def close(self) -> None:
         if self._socket is not None:
             self._socket.close()
 
-    def _send(self, *lines: str) -> None:
-        if self._socket is not None:
-            with suppress(OSError):
-                self._socket.sendto("\n".join(lines).encode(), self._address)
+    def _queue(self, *lines: str) -> None:
+        kind = lines[0].partition("=")[0]
+        self._unsent.pop(kind, None)
+        self._unsent[kind] = "\n".join(lines).encode()
+
+    def _flush(self, sock: socket.socket) -> None:
+        for kind, message in self._unsent.copy().items():
+            try:
+                sock.sendto(message, self._address)
+            except OSError:
+                return  # The next update tries again.
+            del self._unsent[kind]
 
 
 class Service(msgspec.Struct, frozen=True):
