@@ -1,9 +1,13 @@
 """Test how the signature headers of an incoming webhook are read."""
 
+import base64
 import hmac
+from datetime import UTC, datetime
 
 import pytest
+from standardwebhooks import Webhook
 
+from relet.errors import DefinitionError
 from relet.rules.webhooks.inbound import Forged, key_of, verify_request
 
 SECRET = "Xk29sPq81LmZ7vTb40RwYc63"
@@ -43,3 +47,22 @@ def test_slack_signature_without_the_v0_prefix_is_rejected() -> None:
 def test_timestamp_that_is_too_long_to_parse_is_refused() -> None:
     with pytest.raises(Forged, match="timestamp"):
         verify_request("standard", KEYS, {"stripe-signature": f"t={'9' * 5000},v1=00"}, b"{}", NOW_S)
+
+
+@pytest.mark.parametrize("prefix", ["whsec_", ""])
+@pytest.mark.parametrize("key", [b"k" * 32, b"k" * 25, b"\xfb\xff" * 16], ids=["one sign", "two signs", "symbols"])
+def test_standard_secret_verifies_without_its_padding(prefix: str, key: bytes) -> None:
+    padded = prefix + base64.b64encode(key).decode()
+    for secret in (padded, padded[:-1], padded.rstrip("=")):
+        signature = Webhook(secret).sign("msg_1", datetime.fromtimestamp(NOW_S, UTC), "{}")
+        headers = {"webhook-id": "msg_1", "webhook-timestamp": str(NOW_S), "webhook-signature": signature}
+        keys = [key_of(secret, "standard")]
+        assert verify_request("standard", keys, headers, b"{}", NOW_S).id == "msg_1"
+        with pytest.raises(Forged):
+            verify_request("standard", keys, headers, b"[]", NOW_S)
+
+
+def test_short_key_is_not_used_because_its_padding_is_missing() -> None:
+    assert key_of("whsec_abcdefghijklmno", "standard").standard == (b"whsec_abcdefghijklmno",)
+    with pytest.raises(DefinitionError, match="only 11 bytes"):
+        key_of("whsec_abcdefghijklm+o", "standard")

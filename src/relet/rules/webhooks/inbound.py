@@ -79,13 +79,14 @@ def key_of(secret: str, style: Style) -> SenderKey:
     Raises DefinitionError if the secret is malformed or short enough to guess.
     """
     raw = secret.encode()
-    decoded = _from_base64(secret.removeprefix(PREFIX))
-    if style != "standard" or not secret.startswith(PREFIX):
+    text = secret.removeprefix(PREFIX)
+    decoded = _from_base64(text)
+    # A Stripe secret also begins with whsec_, but need not be base64. It can look like base64 that lacks its padding.
+    may_be_stripes = text.isalnum() and (decoded is None or len(text) % 4 != 0)
+    if style != "standard" or not secret.startswith(PREFIX) or may_be_stripes:
         keys = (raw,) if decoded is None or len(decoded) < MIN_SECRET_BYTES else (raw, decoded)
     elif decoded is not None:
         keys = (decoded,)
-    elif secret.removeprefix(PREFIX).isalnum():  # A Stripe secret also begins with whsec_, but need not be base64.
-        keys = (raw,)
     else:
         raise DefinitionError(
             f"The webhook secret begins with {PREFIX} but the rest is not base64. Copy it again from the sender."
@@ -99,8 +100,9 @@ def key_of(secret: str, style: Style) -> SenderKey:
 
 
 def _from_base64(text: str) -> bytes | None:
+    """Decode base64, whose padding may be missing, as the reference library of Standard Webhooks allows."""
     try:
-        return base64.b64decode(text, validate=True)
+        return base64.b64decode(text + "=" * (-len(text) % 4), validate=True)
     except ValueError:
         return None
 
