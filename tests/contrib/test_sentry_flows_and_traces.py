@@ -41,10 +41,20 @@ class Received(Transport):
                 self.spans.extend({**span, "name": span["description"]} for span in body["spans"])
 
 
+MODES: dict[str, Any] = {"default": {}}
+if sentry_sdk.VERSION.startswith("2."):  # Version 3 always streams. `.ci/release lowest` runs this file with version 2.
+    MODES |= {"stream": {"trace_lifecycle": "stream"}, "experiment": {"_experiments": {"trace_lifecycle": "stream"}}}
+
+
+@pytest.fixture(params=MODES)
+def mode(request: pytest.FixtureRequest) -> dict[str, Any]:
+    return MODES[request.param]
+
+
 @pytest.fixture
-def sentry() -> Iterator[Received]:
+def sentry(mode: dict[str, Any]) -> Iterator[Received]:
     received = Received()
-    client = sentry_sdk.Client(transport=received, traces_sample_rate=1.0, default_integrations=False)
+    client = sentry_sdk.Client(transport=received, traces_sample_rate=1.0, default_integrations=False, **mode)
     with installed(client):
         yield received
 
@@ -117,7 +127,9 @@ def test_sentry_gets_the_traceback_of_a_failed_step_after_the_flow_resumes(app: 
     assert "in charge" in event["contexts"]["relet_step"]["stack"]
 
 
-def test_every_run_of_a_job_continues_the_sentry_trace_of_the_code_that_enqueued_it(app: App, sentry: Received) -> None:
+def test_every_run_of_a_job_continues_the_sentry_trace_of_the_code_that_enqueued_it(
+    app: App, sentry: Received, mode: dict[str, Any]
+) -> None:
     runs: list[str] = []
 
     @app.task(name="pay", retry=Retry(1))
@@ -126,6 +138,8 @@ def test_every_run_of_a_job_continues_the_sentry_trace_of_the_code_that_enqueued
         raise Snooze(1) if len(runs) == 1 else ValueError("declined")
 
     start = getattr(sentry_sdk, "start_transaction", None) or sentry_sdk.start_span
+    if mode:
+        start = sentry_sdk.traces.start_span
     with relet_test(app) as t:
         with sentry_sdk.isolation_scope(), start(name="request") as request:
             pay.enqueue()

@@ -275,9 +275,23 @@ _TRACE = "sentry-trace"
 _BAGGAGE = "sentry-baggage"
 """The key under which Sentry's `baggage` header is stored with a job. The key "baggage" is taken by OpenTelemetry."""
 _ORIGIN = "auto.queue.relet"
-_HAS_TRANSACTIONS = sentry_sdk.VERSION.startswith("2.")
 
 _sdk: Any = sentry_sdk  # The signatures of the tracing functions depend on the installed version.
+
+
+def _stream_api() -> Any:
+    """Return the module that starts spans in stream mode, or None if the SDK traces with transactions.
+
+    Stream mode is an option in version 2 of the SDK, and the only mode in version 3.
+    """
+    if not sentry_sdk.VERSION.startswith("2."):
+        return sentry_sdk
+    options = _sdk.get_client().options
+    experiments: dict[str, Any] = options.get("_experiments") or {}
+    if (options.get("trace_lifecycle") or experiments.get("trace_lifecycle")) != "stream":
+        return None
+    traces = getattr(sentry_sdk, "traces", None)
+    return traces if hasattr(traces, "get_current_span") else None  # The first releases with the option lack this.
 
 
 def outgoing_fields() -> dict[str, str]:
@@ -300,14 +314,14 @@ def run_span(ctx: Context) -> Generator[None]:
     # Start a new trace, or all jobs that were enqueued without one would share the worker thread's trace.
     for scope in (sentry_sdk.get_isolation_scope(), sentry_sdk.get_current_scope()):
         scope.set_new_propagation_context()
-    if _HAS_TRANSACTIONS:
+    if (stream := _stream_api()) is None:
         transaction = _sdk.continue_trace(incoming, op="queue.process", name=ctx.task, source="task", origin=_ORIGIN)
         span = _with_data(_sdk.start_transaction(transaction), attributes)
     else:
         if incoming:
-            _sdk.continue_trace(incoming)
+            stream.continue_trace(incoming)
         fields = {"sentry.op": "queue.process", "sentry.origin": _ORIGIN, "sentry.segment.name.source": "task"}
-        span = _sdk.start_span(name=ctx.task, attributes=attributes | fields, parent_span=None)
+        span = stream.start_span(name=ctx.task, attributes=attributes | fields, parent_span=None)
     with _entered(span, ctx):
         yield
 
@@ -315,13 +329,14 @@ def run_span(ctx: Context) -> Generator[None]:
 @contextmanager
 def child_span(op: str, name: str, attributes: Mapping[str, str]) -> Generator[None]:
     """Trace the block as a child of the current span. Do nothing if there is no current span."""
-    if sentry_sdk.get_current_span() is None:
+    stream = _stream_api()
+    if (stream or _sdk).get_current_span() is None:
         yield
         return
-    if _HAS_TRANSACTIONS:
+    if stream is None:
         span = _with_data(_sdk.start_span(op=op, name=name, origin=_ORIGIN), attributes)
     else:
-        span = _sdk.start_span(name=name, attributes={**attributes, "sentry.op": op, "sentry.origin": _ORIGIN})
+        span = stream.start_span(name=name, attributes={**attributes, "sentry.op": op, "sentry.origin": _ORIGIN})
     with _entered(span):
         yield
 
