@@ -418,7 +418,10 @@ def _unknown_zone_message(name: str) -> str:
     advice = f' Did you mean "{close}"?' if close else ""
     if close and close.startswith("Etc/GMT"):
         advice += " The sign of Etc/GMT zones is inverted."
-    return f'there is no such time zone on this host.{advice} Use an IANA name, such as "Europe/Oslo" or "UTC".'
+    advice += ' Use an IANA name, such as "Europe/Oslo" or "UTC".'
+    if "Asia/Calcutta" not in known:  # Debian 13 and Ubuntu 24.04 leave out older names, which browsers still report.
+        advice += " This host lacks the older names, such as US/Eastern. To get them, run `pip install tzdata`."
+    return f"there is no such time zone on this host.{advice}"
 
 
 def _fixed_offset_zone(name: str, known: set[str]) -> str | None:

@@ -1,6 +1,9 @@
 """Recurrence rules: their due times, catching up after downtime, storage, and descriptions."""
 
+import tomllib
 from datetime import UTC, datetime, timedelta
+from importlib.resources import files
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -269,6 +272,32 @@ def test_without_tzdata_utc_still_works_and_other_time_zones_raise_an_error_with
         assert Recurrence.of(cron="@daily").next_after(NOON) == NOON + DAY // 2
         with pytest.raises(UsageError, match=r"this host has no time zones.*pip install tzdata"):
             Recurrence.of(cron="@daily", tz="Europe/Oslo")
+    finally:
+        zoneinfo.reset_tzpath()
+
+
+def test_older_zone_name_works_on_a_slim_host_and_its_error_names_tzdata_if_that_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import sys
+    import zoneinfo
+
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text("utf-8"))["project"]
+    assert "tzdata" in project["dependencies"]
+    (tmp_path / "Asia").mkdir()
+    (tmp_path / "Asia/Kolkata").write_bytes(files("tzdata").joinpath("zoneinfo/Asia/Kolkata").read_bytes())
+    zoneinfo.reset_tzpath([tmp_path])
+    try:
+        zoneinfo.ZoneInfo.clear_cache()
+        assert Recurrence.of(cron="30 18 * * *", tz="Asia/Calcutta").next_after(NOON) == NOON + DAY // 24
+        with pytest.raises(UsageError, match=r'or "UTC"\.$'):
+            Recurrence.of(cron="@daily", tz="Mars/Olympus")
+
+        for name in [known for known in sys.modules if known.partition(".")[0] == "tzdata"]:
+            monkeypatch.setitem(sys.modules, name, None)
+        zoneinfo.ZoneInfo.clear_cache()
+        with pytest.raises(UsageError, match=r"lacks the older names.*pip install tzdata"):
+            Recurrence.of(cron="@hourly", tz="Asia/Calcutta")
     finally:
         zoneinfo.reset_tzpath()
 
