@@ -33,6 +33,8 @@ CORES     := $(shell getconf _NPROCESSORS_ONLN 2>/dev/null || echo 1)
 # Many tests wait for processes and servers, so more test processes than cores finish sooner.
 TEST_JOBS ?= $(shell echo $$(($(CORES) < 4 ? 2 * $(CORES) + 1 : 9)))
 ARGS      ?=
+# With CONSTRAINTS= and a new VENV, the targets install the newest releases that pyproject.toml allows.
+CONSTRAINTS ?= constraints.txt
 
 BIN      := $(VENV)/bin
 MADE     := $(VENV)/.made
@@ -184,16 +186,16 @@ $(MADE):
 # Usage: $(call install,EXTRAS[,PIP_OPTIONS])
 define install
 	@echo "Installing relet$(1) into $(VENV)"
-	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -c constraints.txt -e ".$(1)"; \
-	else $(BIN)/python -m pip install --quiet --disable-pip-version-check $(2) -c constraints.txt -e ".$(1)"; fi
+	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python $(CONSTRAINTS:%=-c %) -e ".$(1)"; \
+	else $(BIN)/python -m pip install --quiet --disable-pip-version-check $(2) $(CONSTRAINTS:%=-c %) -e ".$(1)"; fi
 	@$(BIN)/python -m compileall -q src
 endef
 
-$(RUNTIME): $(MADE) pyproject.toml constraints.txt
+$(RUNTIME): $(MADE) pyproject.toml $(CONSTRAINTS)
 	$(call install,[web])
 	@touch $@
 
-$(COMPLETE): $(MADE) pyproject.toml constraints.txt
+$(COMPLETE): $(MADE) pyproject.toml $(CONSTRAINTS)
 	$(call install,[test],--no-compile)
 	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --collect-only >/dev/null || true  # else each test process compiles them
 	@touch $(RUNTIME) $@

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
+import yaml
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
@@ -79,3 +81,16 @@ def test_workflow_gives_the_tests_a_file_system_in_memory_that_they_accept() -> 
     mount = re.search(r"--tmpfs /dev/shm:exec,size=(\d+)g", (ROOT / ".github/workflows/ci.yml").read_text("utf-8"))
     assert mount
     assert int(mount[1]) * 2**30 > ROOM + SCRATCH_ROOM
+
+
+@pytest.mark.system
+def test_weekly_workflow_installs_without_the_pins(tmp_path: Path) -> None:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/newest-libraries.yml").read_text("utf-8"))
+    _make, *weekly = workflow["jobs"]["test"]["steps"][-1]["run"].split()
+
+    def commands_of(*words: str) -> str:
+        command = [require_program("make"), "--dry-run", *words, f"VENV={tmp_path}/venv"]
+        return subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+
+    assert commands_of("test").count("-c constraints.txt -e") == 2
+    assert commands_of(*weekly) == commands_of("test").replace("-c constraints.txt -e", " -e")
