@@ -90,6 +90,16 @@ async def pass_on() -> str:
     return await (await tenant.aenqueue()).aresult("60s")
 
 
+both_have_chosen = asyncio.Barrier(2)
+
+
+@app.task
+async def choose_beside_another(schema: str) -> str:
+    await sync_to_async(lambda: connection.set_schema(schema))()
+    await both_have_chosen.wait()
+    return await sync_to_async(lambda: connection.schema_name)()
+
+
 async def enqueue_in_every_way(request):
     jobs = {"aenqueue": await tenant.aenqueue()}
     (jobs["aenqueue_many"],) = await app.aenqueue_many([tenant.call()])
@@ -140,6 +150,8 @@ for schema in SCHEMAS:
 with app, app.worker():
     seen = asyncio.run(visit())
     seen["chosen in a job"] = [task.enqueue("other").result("60s") for task in (enqueue_in_task, enqueue_in_flow)]
+    pair = app.enqueue_many(map(choose_beside_another.call, ("acme", "beta")))
+    seen["side by side"] = [job.result("60s") for job in pair]
 seen["groups"] = {schema: query(f"select name from {schema}.auth_group") for schema in SCHEMAS}
 seen["hooks"] = sorted(hook_events)
 print(json.dumps(seen))

@@ -1,6 +1,7 @@
 """Test a worker of a Django project that has one PostgreSQL schema for each customer."""
 
 import json
+import shutil
 from pathlib import Path
 
 import pytest
@@ -52,13 +53,25 @@ MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/djan
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("store", ["separate file", "same database"])
-def test_async_code_enqueues_for_its_own_tenant(tmp_path: Path, new_migrated_pg_url: str, store: str) -> None:
+@pytest.mark.parametrize(
+    ("store", "renamed"),
+    [
+        ("separate file", ""),
+        ("same database", ""),
+        ("same database", "asgiref.sync:SyncToAsync.context_to_thread_executor"),
+    ],
+)
+def test_async_code_enqueues_for_its_own_tenant(
+    tmp_path: Path, new_migrated_pg_url: str, store: str, renamed: str
+) -> None:
     store_url = f"sqlite:///{tmp_path}/jobs.db" if store == "separate file" else new_migrated_pg_url
     (tmp_path / "customers").mkdir()
     for name in ("customers/hooks.py", "customers/tasks.py"):
         (tmp_path / name).write_text(MANUAL[name])
     program = (Path(__file__).parent / "django_tenants_site.py").read_text()
+    if renamed:
+        shutil.copy(Path(__file__).parent / "renaming.py", tmp_path)
+        program = f"import renaming; renaming.hide_from_relet({renamed!r})\n{program}"
 
     output = Folder(tmp_path).python("-c", program, new_migrated_pg_url, store_url)
 
@@ -67,6 +80,7 @@ def test_async_code_enqueues_for_its_own_tenant(tmp_path: Path, new_migrated_pg_
     for tenant in ("acme", "beta"):
         assert seen[tenant] == dict.fromkeys(ways, tenant) | {"schema_context": "other"}
     assert seen["chosen in a job"] == ["other", "other"]
+    assert seen["side by side"] == ["acme", "beta"], "async jobs must not share a connection"
     assert seen["groups"] == {"acme": ["for acme"], "beta": ["for beta"], "other": [], "public": []}
     assert seen["blocked"] == "public", "the hooks cannot wait for a thread that waits for the enqueue"
     assert seen["hooks"] == ["ended", "saw UniqueConflict"]

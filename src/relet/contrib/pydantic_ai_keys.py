@@ -30,7 +30,8 @@ from pydantic_core import to_jsonable_python
 from relet.app.tasks.flow import AsyncFlow
 from relet.context.context import KEY_OVERRIDE, Context
 from relet.errors import UsageError
-from relet.introspection.pydantic_ai import calling_run_id
+from relet.integrations import Integration
+from relet.introspection.pydantic_ai import PYDANTIC_AI_NAMES, calling_run_id
 from relet.job.steps import StepKey, StepRow, StepState
 from relet.runtime.clock import Ids
 from relet.store.connections.current import RUNNING
@@ -171,6 +172,12 @@ _SHARED_WITHOUT_CAPABILITY = (
     "An agent that has no ReletDurability has read the idempotency key of the tool that started it. All its tool calls "
     "share that key, so a service may ignore all but the first. Add ReletDurability to that agent."
 )
+_CALLING_AGENT = Integration(
+    "warn when an agent without ReletDurability reads the idempotency key of another agent's tool",
+    requires="pydantic-ai 2.82 or newer",
+    uses=PYDANTIC_AI_NAMES,
+    since={"pydantic_ai": (2, 82)},
+)
 _UNSTABLE = (
     "The idempotency keys of agent {agent!r} may stand for other tool calls in another try of this step, because {reason}. "
     "A service may then repeat one call and ignore another. Run the agent outside the step: if a tool starts it, declare "
@@ -290,7 +297,8 @@ def tool_call(context: Context, run_id: str | None, key: str = "", warning: str 
         if not isinstance(RUNNING.get(None), StepTry):
             message = "" if state.first_key_reader is reader else _SHARED_IN_JOB
         else:
-            message = warning if calling_run_id() in (run_id, None) else _SHARED_WITHOUT_CAPABILITY
+            is_other_agent = _CALLING_AGENT.fits() and calling_run_id() not in (run_id, None)
+            message = _SHARED_WITHOUT_CAPABILITY if is_other_agent else warning
         if message and message not in state.warnings:
             state.warnings.add(message)
             context.log(message, level="warning")

@@ -10,6 +10,14 @@ from typing import Any, cast
 from relet.introspection.frames import package_of, stack_from
 from relet.runtime.threads import Thread
 
+ASGIREF_NAMES = (
+    "asgiref.sync:AsyncToSync.executors",
+    "asgiref.sync:AsyncToSync.loop_thread_executors",
+    "asgiref.sync:SyncToAsync.context_to_thread_executor",
+    "asgiref.sync:SyncToAsync.single_thread_executor",
+    "asgiref.sync:SyncToAsync.thread_sensitive_context",
+)
+"""The names that this module uses. A caller must first check them with an `Integration`."""
 _BLOCKING_FUNCTIONS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
 """The functions in which a thread blocks while it waits for a future, an event, a queue or another thread."""
 _NEVER_WAIT_FOR_US = ("relet", "psycopg_pool")

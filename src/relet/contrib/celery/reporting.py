@@ -12,7 +12,7 @@ from relet.work.executors.log_relay import RelayedRecord, RelayHandler
 
 _SENTRY = Integration(
     "complete or deduplicate Sentry's reports about Celery tasks",
-    requires="sentry-sdk 2 or newer",
+    requires="sentry-sdk 2 or 3",
     uses=("sentry_sdk:get_client", "sentry_sdk:get_global_scope"),
 )
 

@@ -13,8 +13,8 @@ from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
 from relet.errors import UsageError
-from relet.integrations import Integration
-from relet.introspection.asgiref import is_called_by_sync_code, orm_is_blocked, orm_threads
+from relet.integrations import AFTER_BREAKING_CHANGE, Integration
+from relet.introspection.asgiref import ASGIREF_NAMES, is_called_by_sync_code, orm_is_blocked, orm_threads
 from relet.introspection.django import is_test_case_block
 from relet.logs import get_logger
 from relet.runtime.forksafe import ProcessLock
@@ -33,16 +33,14 @@ _BLOCKED_POLL_S = 0.01
 """Async code runs Django ORM calls in another thread. While it waits, it checks this often whether that thread is
 blocked.
 """
+_BLIND_WAIT_S = 1
+"""If that check does not fit asgiref, the thread counts as blocked when it has not begun a call within this time."""
 _OUTER_BLOCKS: ContextVar[Sequence[object]] = ContextVar("relet_outer_blocks", default=())
 ASYNC_ORM = Integration(
     "give async jobs their own Django connections, or join Django's transactions from async code",
     requires="Django 3.2 and asgiref 3.5.2 or newer",
-    uses=(
-        "django.db:connections.settings",
-        "asgiref.sync:ThreadSensitiveContext",
-        "asgiref.sync:SyncToAsync.context_to_thread_executor",
-        "asgiref.sync:AsyncToSync.loop_thread_executors",
-    ),
+    uses=("django.db:connections.settings", "asgiref.sync:ThreadSensitiveContext", *ASGIREF_NAMES),
+    since={"django": (3, 2), "asgiref": (3, 5, 2)},
 )
 
 
@@ -192,9 +190,16 @@ async def has_orm_transaction(
 
     The check has to run in the separate thread that Django uses for async ORM calls. If that thread is not available,
     the result is False.
+
+    Raises UsageError in place of returning True if a newer asgiref or Django has changed a name that Relet relies on.
     """
     import asyncio
 
+    if change := ASYNC_ORM.breaking_change():
+        await _refuse_open_transaction(
+            lambda: (find_outbox and find_outbox()) or find_django_transaction(lambda: location, in_test=in_test),
+            change,
+        )
     loop = asyncio.get_running_loop()
     if not (ASYNC_ORM.fits() and known.may_have_transaction(loop)):
         return False
@@ -216,6 +221,15 @@ async def has_orm_transaction(
     return await try_in_orm_thread(find, otherwise=lambda: None) is not None
 
 
+async def _refuse_open_transaction(find: Callable[[], object | None], change: str) -> None:
+    """Raise UsageError if `find` returns a transaction in the ORM's thread, because a job would outlive its rollback."""
+    if await try_in_orm_thread(find, otherwise=lambda: None) is not None:
+        raise UsageError(
+            f"Relet cannot join Django's open transaction from async code, because {change}. Nothing was written. "
+            f"{AFTER_BREAKING_CHANGE} Until then, make this call in a plain function that you pass to sync_to_async."
+        )
+
+
 async def try_in_orm_thread(call: Callable[[], T], *, otherwise: Callable[[], T]) -> T:
     """Run `call` in the thread for this async code's ORM calls. If that is not available, run `otherwise` here instead.
 
@@ -225,13 +239,25 @@ async def try_in_orm_thread(call: Callable[[], T], *, otherwise: Callable[[], T]
     import asyncio
 
     loop = asyncio.get_running_loop()
-    if orm_is_blocked(loop):
+    deadline = loop.time() + _BLIND_WAIT_S
+
+    def is_blocked() -> bool:
+        return orm_is_blocked(loop) if ASYNC_ORM.fits() else loop.time() > deadline
+
+    if is_blocked():
         return otherwise()
     decided = threading.Lock()  # The first thread to take this lock makes its call.
     in_thread = loop.create_task(run_in_orm_thread(lambda: call() if decided.acquire(blocking=False) else None))
     try:
         while not (await asyncio.wait([in_thread], timeout=_BLOCKED_POLL_S))[0]:
-            if orm_is_blocked(loop) and decided.acquire(blocking=False):
+            if is_blocked() and decided.acquire(blocking=False):
+                if change := ASYNC_ORM.breaking_change():
+                    _LOG.warning(
+                        "An async enqueue goes on without the transaction or the tenant of Django's thread, which is "
+                        "busy. Relet cannot tell whether it is safe to wait longer, because %s. %s",
+                        change,
+                        AFTER_BREAKING_CHANGE,
+                    )
                 return otherwise()
         if in_thread.exception() is not None and decided.acquire(blocking=False):
             return otherwise()

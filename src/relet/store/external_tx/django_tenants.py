@@ -55,12 +55,18 @@ class InTenantThread(Generic[T]):
         return await asyncio.shield(try_in_orm_thread(leave, otherwise=leave))
 
 
+def has_tenants() -> bool:
+    """Return whether django-tenants is in use, with an asgiref that is not too old for async code."""
+    is_in_use = "django_tenants.postgresql_backend.base" in sys.modules
+    return is_in_use and (ASYNC_ORM.fits() or bool(ASYNC_ORM.breaking_change()))
+
+
 def _is_tenant_in_orm_thread() -> bool:
     """Return whether django-tenants is in use, and the async code has not chosen a tenant on the event loop itself.
 
     It does that with `schema_context`, as a plain `around_run` hook of an async task does.
     """
-    if "django_tenants.postgresql_backend.base" not in sys.modules or not ASYNC_ORM.fits():
+    if not has_tenants():
         return False
     public = sys.modules["django_tenants.utils"].get_public_schema_name()
     return all(getattr(wrapper, "schema_name", public) == public for wrapper in used_connections())

@@ -10,7 +10,7 @@ from django.db import connections
 
 from relet.introspection.asgiref import executors_by_context
 from relet.introspection.django import enable_health_check, wrap_health_checks
-from relet.store.external_tx.django import close_connections, roll_back_uncommitted
+from relet.store.external_tx.django import close_connections, roll_back_uncommitted, run_in_orm_thread
 from relet.store.external_tx.run_session import limited_wait
 
 
@@ -75,3 +75,15 @@ async def in_own_thread() -> AsyncGenerator[None]:
         if thread is not None:
             thread.submit(close_connections)
             thread.shutdown(wait=False)
+
+
+@asynccontextmanager
+async def in_request_thread() -> AsyncGenerator[None]:
+    """Like `in_own_thread`, but with only the public API of asgiref. A job that is stopped then waits for the thread."""
+    from asgiref.sync import ThreadSensitiveContext
+
+    async with ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await run_in_orm_thread(close_connections)

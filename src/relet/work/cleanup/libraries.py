@@ -14,6 +14,7 @@ from relet.app.tasks.hooks import Hook
 from relet.integrations import Integration
 from relet.job.error_matching import is_read_only
 from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_django, ignore_open_blocks
+from relet.store.external_tx.django_tenants import has_tenants
 
 if TYPE_CHECKING:
     from relet.work.cleanup.sqlalchemy import SessionTracker
@@ -21,12 +22,12 @@ if TYPE_CHECKING:
 _NO_SESSIONS = nullcontext()
 _SESSION_CLEANUP = Integration(
     "roll back the SQLAlchemy sessions that a job leaves open",
-    requires="SQLAlchemy 1.4 or newer",
+    requires="SQLAlchemy 1.4, 2.0 or 2.1",
     uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy:SessionTracker"),
 )
 _SESSION_WRITES = Integration(
     "refuse a checkpoint inside the transaction of a SQLAlchemy session",
-    requires="SQLAlchemy 2.0 or newer",
+    requires="SQLAlchemy 2.0 or 2.1",
     uses=("sqlalchemy.orm:SessionTransactionOrigin", "relet.store.external_tx.sqlalchemy_writes:watch_session"),
 )
 
@@ -157,9 +158,11 @@ def clean_django_connections() -> Generator[None]:
 
 async def clean_django_connections_async() -> AsyncGenerator[None]:
     """Give an async task its own thread, and so its own connections, for Django's ORM."""
-    from relet.work.cleanup.django_connections import in_own_thread
+    from relet.work.cleanup.django_connections import in_own_thread, in_request_thread
 
-    async with in_own_thread() if ASYNC_ORM.fits() else nullcontext():
+    # Jobs that shared a thread would also share its tenant.
+    own_thread = in_own_thread if ASYNC_ORM.fits() else in_request_thread if has_tenants() else nullcontext
+    async with own_thread():
         yield
 
 
