@@ -203,3 +203,10 @@ def test_strategy_skips_the_rate_limit_if_it_is_disabled(app, is_disabled):
     handle(request.message, None, None, None, [])
 
     assert consumer.on_task_request.called == is_disabled
+
+
+def test_pool_exists_from_its_first_use_until_the_connections_are_dropped(app):
+    assert internals.existing_pool(app) is None
+    assert app.pool is internals.existing_pool(app)
+    internals.drop_connections(app)
+    assert internals.existing_pool(app) is None

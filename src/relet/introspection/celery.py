@@ -140,6 +140,11 @@ def drop_connections(celery: Any) -> None:
     celery._after_fork()
 
 
+def existing_pool(celery: Any) -> Any:
+    """Return the application's pool of connections, or None if reading `celery.pool` would create it."""
+    return celery._pool
+
+
 def unregister_pools(connection: Any) -> None:
     """Remove the pools for a connection from kombu's global tables. Their users keep them."""
     for table in (_pools.producers, _pools.connections):

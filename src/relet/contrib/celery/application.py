@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Any, cast
 
 import celery  # pyright: ignore[reportMissingTypeStubs]  Celery has no type hints
@@ -17,6 +20,7 @@ from relet.contrib.celery.run import CURRENT_RUN
 from relet.contrib.celery.transport import Connection, Transport
 from relet.introspection.celery import (
     drop_connections,
+    existing_pool,
     kombu,
     restore_django_task_class,
     signals,
@@ -25,12 +29,14 @@ from relet.introspection.celery import (
     wrap_sending,
 )
 from relet.logs import get_logger
-from relet.runtime.forksafe import cached_property
+from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.settings.kinds import UrlObject
 from relet.work.system.announcement import announce_worker
 
 BACKENDS = dict.fromkeys(("relet", "rpc"), "relet.contrib.celery.backend:Backend")
 """The result backends in the store. `rpc` sends results through the broker, so it is replaced with the broker."""
+MAX_SPARE_CONNECTIONS = 256
+"""How many of kombu's connections an application keeps for later sends. This does not limit the sends in progress."""
 
 
 class Celery(celery.Celery):
@@ -76,10 +82,22 @@ class Celery(celery.Celery):
     @property
     def pool(self) -> Any:
         """The pool of connections, as in Celery. It ends with the application, although kombu would keep both for ever."""
-        pool = cast("Any", super()).pool
-        if isinstance(pool.connection, Connection):
-            unregister_pools(pool.connection)
-        return pool
+        with self._pools_lock.here():
+            pool = cast("Any", super()).pool
+            if isinstance(pool.connection, Connection):
+                unregister_pools(pool.connection)
+            return pool
+
+    @property
+    def producer_pool(self) -> Any:
+        """The pool of producers, as in Celery."""
+        with self._pools_lock.here():
+            return cast("Any", super()).producer_pool
+
+    @cached_property
+    def _pools_lock(self) -> ProcessLock:
+        """Keeps a thread from removing a pool from kombu's tables while another one looks it up there."""
+        return ProcessLock()
 
     def close(self) -> None:
         """Clean up as Celery does, and close the connections to the store. A test suite may create many applications."""
@@ -112,8 +130,26 @@ class Celery(celery.Celery):
     def producer_or_acquire(self, producer: Any = None) -> Any:
         """Return a block with a producer, as Celery does. The members of a group in this block share their commits."""
         wrap_sending(self, send_noting_queue)  # Every send comes by here, even the one that has created the loader.
-        block = cast("Any", super()).producer_or_acquire(producer)
+        if producer is None and isinstance(template := (existing_pool(self) or self.pool).connection, Connection):
+            block = self._lend_producer(template)
+        else:
+            block = cast("Any", super()).producer_or_acquire(producer)
         return block if SENDING.get(None) else writing_groups(self._relet_adapter.bridge, block)
+
+    @contextmanager
+    def _lend_producer(self, template: Any) -> Generator[Any]:
+        """Lend a producer without waiting. kombu's pool would let only `broker_pool_limit` sends share a commit."""
+        try:
+            connection = self._spare_connections.pop()
+        except IndexError:
+            connection = template.clone()
+        yield kombu.Producer(connection)
+        self._spare_connections.append(connection)
+
+    @cached_property
+    def _spare_connections(self) -> deque[Any]:
+        """Connections that no send is using. They hold no socket and no lock, so a forked child can use them too."""
+        return deque(maxlen=MAX_SPARE_CONNECTIONS)
 
     def connection_for_write(self, url: str | None = None, **kwargs: Any) -> Any:
         """Return a connection that turns messages into jobs, unless `url` names another broker than the app's.
