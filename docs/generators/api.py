@@ -132,7 +132,7 @@ INTERNAL = {
     "routine": {"kind"},
     "schedule": {"kind"},
     "app.schedules": {"definition"},
-    "worker": {"died", "burst_parts", "run_results"},
+    "worker": {"died", "burst_parts", "run_results", "waiting_claims"},
 }
 """The members that the page omits. They have no underscore because other modules use them, but are not for users."""
 

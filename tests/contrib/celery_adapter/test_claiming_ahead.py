@@ -2,12 +2,15 @@
 
 import os
 import signal
+import time
 from collections import Counter
 from contextlib import contextmanager
 
 import pytest
+from celery import group
 
 from tests.contrib.celery_adapter.deployment import deployed
+from tests.support.proxy import FRONTEND, PostgresProxy
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
@@ -32,6 +35,10 @@ ahead.HORIZON_US = ahead.QUICK_US = 600_000_000
 """Makes the worker claim ahead however busy the machine is."""
 NEVER_OVERDUE = """
 ahead.MAX_WAIT_US = 600_000_000
+"""
+NEVER_STALE = """
+from relet.contrib.celery.hosted import revoke_marks
+revoke_marks.FRESH_US = 600_000_000
 """
 SHORT_HOLD_BACK = """
 from relet.job import poison
@@ -114,6 +121,39 @@ def test_jobs_go_back_in_order_while_the_child_is_busy_and_can_be_revoked(shop):
     assert starts(shop) == [number for number in range(len(results)) if number != SLOW + 2]
     assert any(job.claims > 1 for job in jobs)
     assert not any(job.attempts for job in jobs)
+
+
+def send_group(shop, size, then=""):
+    """Send a backlog as a group. Its members have their ids in advance, so a worker must look for their revokes."""
+    calls = (shop.celery.signature("shop.step", [n, then if n == SLOW else ""]) for n in range(size))
+    return group(calls, app=shop.celery).delay().results
+
+
+def test_revokes_of_waiting_jobs_are_read_together(tmp_path, migrated_pg_url):
+    members = 150
+    with PostgresProxy(migrated_pg_url) as proxy, deployed(tmp_path, proxy.url, has_loader=True) as shop:
+        shop.extend(KEEPS_JOBS + NEVER_STALE)
+        send_group(shop, members)
+        too_many_reads = proxy.trap(FRONTEND, members * 2 // 3, containing=b"celery-revoked-")
+        with worker(shop, "--prefetch-multiplier", "10"):
+            until(lambda: count(shop, "succeeded") == members)
+
+    assert not too_many_reads.sprung.is_set()
+
+
+def test_waiting_job_does_not_start_50_ms_after_its_revoke(shop):
+    shop.extend(KEEPS_JOBS)
+    results = send_group(shop, SLOW + 10, "wait")
+    with worker(shop):
+        await_slow_task(shop, results)
+        for result in results[SLOW + 1 : SLOW + 4]:
+            shop.job(result, "running")
+            result.revoke()
+        time.sleep(0.05)  # The manual allows a revoke to be missed for this long.
+        (shop.path / "go").touch()
+        shop.job(results[-1], "succeeded")
+
+    assert starts(shop) == [*range(SLOW + 1), *range(SLOW + 4, SLOW + 10)]
 
 
 def test_warm_shutdown_gives_waiting_jobs_back_before_the_running_task_ends(shop):

@@ -16,6 +16,9 @@ from relet.introspection.celery import own_control_commands, own_receivers, sche
 from relet.operations.doctor.findings import CELERY_ADVICE_CHECK, Findings, note, warning
 from relet.store.external_tx.django import has_django
 
+RELET_STEP = "relet.contrib.celery.hosted.step:ReletStep"
+"""The boot step that the loader adds. Celery imports it by this name, so a sender does not import the worker."""
+
 # ── What Relet or its worker does not support ─────────────────────────────────────────────────────────────────────────
 USE_OWN_WORKER = "run `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
 _USE_OWN_BEAT = "run `celery beat` and `celery worker` with CELERY_LOADER=relet.contrib.celery:Loader"
@@ -104,7 +107,7 @@ def _problems_with_alternative(bridge: Bridge) -> Iterator[tuple[str, str]]:
     """Report what `relet worker` lacks, but can achieve in another way."""
     celery = bridge.celery
     steps = {getattr(step, "__name__", str(step)) for group in celery.steps.values() for step in group}
-    if names := sorted(steps - {"ReletStep"}):
+    if names := sorted(steps - {RELET_STEP}):
         yield (
             f"boot steps do not run: {', '.join(names)}",
             f"{USE_OWN_WORKER}, or move their code to the signals worker_init, worker_ready and worker_shutdown",

@@ -77,6 +77,11 @@ class ClaimsAhead:
             may_start = self._waiting and now < self._waiting[0][0] and self._limit()
             return self._waiting.popleft()[1] if may_start else None
 
+    def claims(self) -> list[Claim]:
+        """Return the waiting claims, and leave them waiting."""
+        with self._lock:
+            return [claim for _, claim in self._waiting]
+
     def overdue_at(self) -> int:
         """Return when the waiting jobs must go back to their queues."""
         with self._lock:

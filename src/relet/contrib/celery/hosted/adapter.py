@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from relet.app import App
 from relet.contrib.celery.adapter import CeleryAdapter
 from relet.contrib.celery.bridge import OUTAGES, Bridge
 from relet.contrib.celery.hosted.pool import note_result
-from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
-from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.tasks import declare_tasks
 from relet.formats.redact import redact_url
 from relet.introspection.celery import applications, known_broker_url, kombu_url, signals, wrap_tick
@@ -60,7 +58,7 @@ class HostedAdapter(CeleryAdapter):
         if self.step is None:
             declare_tasks(self.bridge, self._variables, in_processes=self._uses_processes)
         else:
-            new_run = partial(HostedRun, self.step.loop, self.step.gate, RevokeMarks(self.bridge))
+            new_run = self.step.run_factory()
             declare_tasks(self.bridge, {}, in_processes=False, hosted_run=new_run, default_limits=self.step.time_limits)
 
     def prepare_worker(self, settings: Settings) -> Settings:

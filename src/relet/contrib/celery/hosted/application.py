@@ -9,8 +9,8 @@ from relet.contrib.celery.application import Celery, OwnWorkers
 from relet.contrib.celery.atomic import TaskRegistry
 from relet.contrib.celery.control import HostedControl
 from relet.contrib.celery.hosted.adapter import HostedAdapter
-from relet.contrib.celery.hosted.step import ReletStep
 from relet.contrib.celery.hosted.transport import connect
+from relet.contrib.celery.unsupported import RELET_STEP
 from relet.introspection.celery import add_base, control_being_created, kombu, redirect_connections, task_registry
 from relet.runtime.forksafe import cached_property
 from relet.settings.kinds import UrlObject
@@ -39,7 +39,7 @@ class HostedCelery(Celery):
         self._declared_class = declared_class
         self._relet_adapter = HostedAdapter(self, store)
         self._own_workers = OwnWorkers(self)
-        cast("Any", self).steps["consumer"].add(ReletStep)
+        cast("Any", self).steps["consumer"].add(RELET_STEP)
 
     @property
     def has_test_worker(self) -> bool:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from relet.contrib.celery.bridge import Bridge
 from relet.contrib.celery.history import revoked_key
-from relet.job.job import ClaimKey, options_of
+from relet.job.job import Claim, ClaimKey, options_of
 from relet.runtime.clock import FAR_PAST, MS
 from relet.work.runs.run import Run
 
@@ -20,8 +20,10 @@ class RevokeMarks:
     Only Celery's loop uses it.
     """
 
-    def __init__(self, bridge: Bridge) -> None:
+    def __init__(self, bridge: Bridge, waiting_claims: Callable[[], Iterable[Claim]] = tuple) -> None:
+        """`waiting_claims` returns the claims that have no slot yet. Each read includes them."""
         self._bridge = bridge
+        self._waiting_claims = waiting_claims
         self._clock = bridge.app._real_clock
         self._unmarked: set[ClaimKey] = set()
         self._read_at = FAR_PAST
@@ -37,7 +39,9 @@ class RevokeMarks:
 
     def _read(self, runs: Mapping[ClaimKey, Run]) -> None:
         self._asked.intersection_update(runs)
-        ids = {key: options_of(run.claim.options).external_id for key, run in runs.items() if key not in self._asked}
+        claims = {key: run.claim for key, run in runs.items() if key not in self._asked}
+        claims |= {(claim.job_id, claim.epoch): claim for claim in self._waiting_claims()}
+        ids = {key: options_of(claim.options).external_id for key, claim in claims.items()}
         names = {key: revoked_key(task_id) for key, task_id in ids.items() if task_id}
         now = self._clock.steady()
         marked = dict(self._bridge.read(lambda store: store.read_values([*names.values()])))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
+from functools import partial
 from threading import RLock
 from typing import Any
 
@@ -14,8 +15,11 @@ from relet.app.adapter import load_adapter
 from relet.contrib.celery.hosted.delivery import has_own_strategy, require_watched_pool
 from relet.contrib.celery.hosted.loop import Loop
 from relet.contrib.celery.hosted.pool import add_job_to_log_records
+from relet.contrib.celery.hosted.revoke_marks import RevokeMarks
+from relet.contrib.celery.hosted.run import HostedRun
 from relet.contrib.celery.hosted.start_gate import StartGate
 from relet.contrib.celery.hosted.transport import POLL_SECONDS, Outgoing
+from relet.contrib.celery.run import NewRun
 from relet.contrib.celery.services import repeating, running_services
 from relet.introspection.celery import (
     bootsteps,
@@ -27,6 +31,7 @@ from relet.introspection.celery import (
     stop_worker,
     watch_pool,
 )
+from relet.job.job import Claim
 from relet.logs import get_logger
 from relet.logs.events import EventLogger
 from relet.work.registry import local_tasks
@@ -80,6 +85,14 @@ class ReletStep(bootsteps.StartStopStep):
                 get_logger("relet.celery").warning("%s. Instead, %s", finding.found, finding.next)
         signals.worker_shutting_down.connect(self._on_shutdown_signal)
         on_end_of_grace(self._end_grace)
+
+    def run_factory(self) -> NewRun:
+        """Return the function that creates this worker's runs."""
+        return partial(HostedRun, self.loop, self.gate, RevokeMarks(self._adapter.bridge, self._waiting_claims))
+
+    def _waiting_claims(self) -> list[Claim]:
+        worker = self._current
+        return worker.waiting_claims() if worker else []
 
     @property
     def time_limits(self) -> tuple[float | None, float | None]:
