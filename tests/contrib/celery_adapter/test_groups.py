@@ -1,6 +1,7 @@
 """How the members of a group or chord are written. No worker runs here, unless a test says so."""
 
 import threading
+import time
 from contextlib import contextmanager, nullcontext, suppress
 from types import SimpleNamespace
 
@@ -319,6 +320,20 @@ def test_revokes_of_new_claims_are_read_together(tmp_path, migrated_pg_url, monk
         shop.celery.control.revoke("member-6")
         monkeypatch.setattr(revoke_marks, "FRESH_US", 0)
         assert (marks.is_unmarked(late, runs), marks.is_unmarked(revoked, runs)) == (False, False)
+
+
+def test_read_for_a_waiting_job_does_not_hide_a_revoke_for_more_than_50_ms(shop):
+    running, waiting = (
+        SimpleNamespace(job_id=bytes([n]), epoch=1, options=f'{{"external_id":"member-{n}"}}') for n in range(2)
+    )
+    runs = {(running.job_id, 1): SimpleNamespace(claim=running)}
+    marks = revoke_marks.RevokeMarks(shop.celery.relet_adapter.bridge, lambda: [waiting])
+    assert marks.is_unmarked((running.job_id, 1), runs)
+
+    shop.celery.control.revoke("member-1")
+    time.sleep(0.05)  # The manual allows a revoke to be missed for this long.
+
+    assert not marks.is_unmarked((waiting.job_id, 1), runs)
 
 
 FIRST_SEND = """
