@@ -20,6 +20,7 @@ from wasmtime.component import Component
 
 from relet.errors import ModuleFailed, UsageError
 from relet.formats.textfile import decode_text_file
+from relet.introspection.wasmtime import make_callbacks_thread_safe
 from relet.runtime.forksafe import ProcessLock
 
 MAGIC = b"\0asm"
@@ -34,6 +35,8 @@ KEEP_SECONDS = 30 * 86_400
 
 Program = wasmtime.Module | Component
 """Compiled WebAssembly code: either a module (WASI preview 1) or a component (WASI 0.2)."""
+
+make_callbacks_thread_safe()  # Every run imports this module first, and only one thread executes an import.
 
 
 def new_engine() -> wasmtime.Engine:
