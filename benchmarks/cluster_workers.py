@@ -42,11 +42,12 @@ class Load(NamedTuple):
 
 
 LOADS = (
-    Load("a producer and a worker on each node"),
-    Load("eight producing threads and a worker on each node", threads=8),
     Load("one producer and one worker, on a node that does not lead", nodes=1),
+    Load("a producer and a worker on each node"),
     Load("twelve workers, and producers of six jobs a second", workers=4, pause=0.5),
+    Load("eight producing threads and a worker on each node", threads=8),
 )
+"""The heaviest load comes last, because the cluster trims its log and counts its jobs for some time afterwards."""
 
 
 class Result(NamedTuple):

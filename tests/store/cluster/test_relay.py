@@ -225,10 +225,13 @@ def test_replica_that_cannot_follow_fails_a_relayed_turn_but_not_an_enqueue(bed:
     assert bed.relay.outcomes == [DONE, DONE]
 
 
-def test_connection_avoids_a_failed_relay_for_a_while(bed: ClusterBed):
+@pytest.mark.parametrize("fault", ["not sent", "request late"])
+def test_connection_avoids_a_failed_relay_for_a_while(bed: ClusterBed, fault: str):
     store = bed.open()
-    bed.relay.faults = ["not sent"]
-    assert sorted([put_new(store), put_new(store)]) == job_ids(bed)
+    bed.relay.faults = [fault]
+    enqueue_with_retries(store, [new()], ())
+    put_new(store)
+    assert len(job_ids(bed)) == 2
     assert bed.relay.outcomes == []
     bed.clock.advance(BYPASS_US)
     put_new(store)

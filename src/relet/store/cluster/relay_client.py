@@ -192,19 +192,23 @@ class RelayClient:
             reply = _REPLIES.decode(self._transport.post(relay, body))
         except NotSent:
             reply = DECLINED
-            self._bypass_until[relay] = self._db.clock.steady() + BYPASS_US
+            self._bypass(relay)
         except (NoAnswer, msgspec.DecodeError):
-            self._bypass_until[relay] = self._db.clock.steady() + BYPASS_US
+            pass
         finally:
             if reply.outcome is RelayOutcome.UNKNOWN:
                 self._lost_calls.add(object())
         if reply.outcome is not RelayOutcome.UNKNOWN:
             return reply
+        self._bypass(relay)
         try:
             self._void_lost_calls()
         except (StoreError, EnqueueGaveWay) as error:
             raise self._outcome_unknown() from error
         raise self._outcome_unknown()
+
+    def _bypass(self, relay: int) -> None:
+        self._bypass_until[relay] = self._db.clock.steady() + BYPASS_US
 
     def _void_lost_calls(self) -> None:
         """Make sure that no lost call of this process can still run. This replica then shows which of them did."""
