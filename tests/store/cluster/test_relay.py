@@ -6,6 +6,7 @@ The contract tests, the model and `tests/store/routes/` check that it gives the 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from contextvars import copy_context
 from itertools import repeat
 from threading import Event
 
@@ -17,7 +18,8 @@ from relet.errors import OutcomeUnknown, StoreError, StoreUnavailable, UniqueCon
 from relet.job.job import NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
-from relet.store.cluster.log import NoAnswer
+from relet.runtime.clock import secret
+from relet.store.cluster.log import NoAnswer, Queued
 from relet.store.cluster.node import relay_server
 from relet.store.cluster.node.relay_server import RelayServer
 from relet.store.cluster.relay_calls import (
@@ -253,9 +255,44 @@ def test_caller_writes_an_unsuitable_call_itself(bed: ClusterBed, jobs: list[New
 
 def test_enqueue_in_a_transaction_is_rolled_back_with_it(bed: ClusterBed):
     db = bed.db()
+    bed.log.join = lambda _ticket: Queued(
+        bed.log.head(), 0
+    )  # The transaction then has no ticket that could stop the call.
     with pytest.raises(KeyError), db.long_transaction():
         raise KeyError(put_new(bed.store_on(db)))
     assert job_ids(bed) == []
+
+
+def test_encrypted_store_sends_nothing_to_the_relay(bed: ClusterBed):
+    store = bed.open()
+    store.use_keys(secret(32))
+    worker = Worker(store)
+    put_new(store)
+    assert worker.end(worker.take(), result='"private"') is SettleAnswer.ACCEPTED
+    assert bed.relay.outcomes == []
+
+
+def test_failure_is_relayed_without_the_context_in_which_it_is_logged(bed: ClusterBed):
+    worker = Worker(store := bed.open())
+    put_new(store)
+    worker.settle(msgspec.structs.replace(decide(worker.take(), Ended.FAILURE), log_context=copy_context()))
+    assert bed.relay.outcomes == [DONE] * 3
+
+
+def test_call_that_has_its_turn_to_write_is_not_relayed_again(bed: ClusterBed):
+    store = bed.open()
+    bed.relay.post = lambda *_: bed.relay.outcomes.append(DECLINED) or msgspec.msgpack.encode(RelayReply(DECLINED))
+    bed.log.faults = ["overtaken"]
+    assert [put_new(store)] == job_ids(bed)
+    assert bed.relay.outcomes == [DECLINED]
+
+
+def test_relay_that_the_node_no_longer_confirms_is_not_used(bed: ClusterBed):
+    store = bed.store_on(db := bed.db())
+    state = db.state()._replace(relay_known_at=bed.clock.steady() - MINUTE)
+    db.state = lambda: state
+    put_new(store)
+    assert bed.relay.outcomes == []
 
 
 def test_call_without_time_to_recover_from_a_lost_reply_is_not_relayed(bed: ClusterBed):
