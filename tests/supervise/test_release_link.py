@@ -14,6 +14,7 @@ from relet.errors import SettingsError
 from relet.store.cluster.members import plan
 from relet.supervise.config import programs
 from relet.supervise.release_link import ReleaseFollower, ReleaseLink
+from relet.work.system.announcement import STORES_VARIABLE, announce_store
 from tests.support.releases import Site
 from tests.support.waiting import until
 
@@ -36,6 +37,7 @@ def enter(site, monkeypatch):
             site.upload(number, files)
         site.switch(1)
         monkeypatch.delenv("RELET_URL", raising=False)
+        monkeypatch.setenv(STORES_VARIABLE, "")
         monkeypatch.chdir(site.current)
         monkeypatch.setenv("PWD", str(site.current))
 
@@ -49,7 +51,9 @@ def read():
 def new_follower() -> ReleaseFollower:
     link = ReleaseLink.find()
     assert link is not None
-    return ReleaseFollower(link, read())
+    follower = ReleaseFollower(link, read(), link.path.parent / "stores")
+    follower.begin()
+    return follower
 
 
 def deploy(site: Site, follower: ReleaseFollower, number: int = 2) -> tuple[str, str]:
@@ -110,7 +114,7 @@ def test_store_that_is_linked_into_each_release_is_the_same_store(site, enter, n
         (site.release(number) / "jobs.db").symlink_to(site.shared / "jobs.db")
     follower = new_follower()
     if named_by == "code":
-        follower.record_store(str(Path("jobs.db").absolute()))
+        announce_store(Path("jobs.db"))
     assert deploy(site, follower) == ("2", "")
     shutil.rmtree(site.release(1))
     site.upload(3, {"relet.toml": Path("relet.toml").read_text()})
@@ -154,9 +158,9 @@ def test_unreadable_release_changes_nothing(site, enter, number, message):
     assert Path.cwd() == site.release(1)
 
 
-def upload_both(site: Site, url: str) -> None:
+def upload_both(site: Site, url: str, config: str = WORKER) -> None:
     for number in (1, 2):
-        site.upload(number, {"relet.toml": WORKER, "tasks.py": TASKS.format(url=url, number=number)})
+        site.upload(number, {"relet.toml": config, "tasks.py": TASKS.format(url=url, number=number)})
     site.switch(1)
 
 
@@ -178,11 +182,14 @@ def test_sighup_loads_the_new_release_although_the_old_one_is_deleted(site):
 
 
 @pytest.mark.slow
-def test_relative_url_in_the_code_keeps_the_old_release_and_opens_no_empty_store(site):
-    upload_both(site, "sqlite:///jobs.db")
+@pytest.mark.parametrize(
+    "config", [WORKER, WORKER + "command = \"sh -c 'relet worker; true'\""], ids=["own", "command"]
+)
+def test_relative_url_in_the_code_keeps_the_old_release_and_opens_no_empty_store(site, config):
+    upload_both(site, "sqlite:///jobs.db", config)
     state = site.release(1) / ".relet"
     with site.supervising(state=state), closing(App(f"sqlite:///{site.release(1)}/jobs.db")) as app:
-        until(lambda: site.relet("up", "status", "--ready").returncode == 0)
+        assert running_release(app) == 1
         site.switch(2)
         lost = site.relet("up", "reload")
         assert lost.returncode == 4
@@ -193,3 +200,36 @@ def test_relative_url_in_the_code_keeps_the_old_release_and_opens_no_empty_store
         until(lambda: "WARNING  keeping the old release" in site.log)
         assert running_release(app) == 1
     assert not list(site.release(2).glob("*.db"))
+
+
+@pytest.mark.slow
+def test_worker_that_crashes_after_a_failed_reload_restarts_in_the_old_release(site):
+    url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
+    upload_both(site, url)
+    (site.release(2) / "tasks.py").write_text("import a_forgotten_dependency")
+    with site.supervising("--folder", str(state), state=state), closing(App(url)) as app:
+        assert running_release(app) == 1
+        site.switch(2)
+        assert site.relet("up", "reload", "--folder", str(state)).returncode == 4
+        site.switch(1)
+        shutil.rmtree(site.release(2))
+        (worker,) = app.workers.list()
+        os.kill(worker.pid, signal.SIGKILL)
+        assert running_release(app) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("command", "has_pwd"), [("reload", False), ("restart", True)])
+def test_command_that_leaves_the_old_release_running_says_so(site, command, has_pwd):
+    url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
+    upload_both(site, url)
+    if not has_pwd:
+        del site.env["PWD"]
+    with site.supervising("--folder", str(state), state=state), closing(App(url)) as app:
+        site.env["PWD"] = str(site.current)
+        assert running_release(app) == 1
+        assert "still runs" not in site.relet("up", command, "--folder", str(state)).stderr
+        site.switch(2)
+        done = site.relet("up", command, "--folder", str(state))
+        assert (done.returncode, running_release(app)) == (0, 1)
+        assert f"still runs in {site.release(1)}" in done.stderr

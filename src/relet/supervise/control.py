@@ -84,6 +84,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The current status of each program instance that the request named."""
     pid: int = 0
     """The supervisor's process id."""
+    folder: bytes = b""
+    """The supervisor's working directory, if it is known."""
     warning: str = ""
     """A problem that did not stop the request. The supervisor has also logged it."""
 

@@ -82,8 +82,6 @@ class Fleet:
         """The program instances that were removed but still have running processes."""
         self.unfinished = False
         """True if a process did not shut down cleanly: it had to be killed, or it had to requeue unfinished jobs."""
-        self.on_store_reported: Callable[[str], None] = lambda _file: None
-        """Called with a worker's SQLite file, for each of its reports."""
         self._selector = selector
         self.record = record
         self._printer = printer
@@ -334,8 +332,6 @@ class Fleet:
         if not data:
             self._selector.unregister(child.channel)
         for report in received:
-            if report.store_file:
-                self.on_store_reported(report.store_file)
             self.do(slot, slot.on_report(number, report, self.clock.steady()))
             if self._deaths and slot.processes[number].ready_at is not None:
                 self._notify_workers_of_deaths()

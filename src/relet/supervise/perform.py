@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from msgspec.structs import replace
 
@@ -97,7 +99,10 @@ class RequestHandler:
 
     def _answer(self, names: Sequence[str]) -> Answer:
         slots = self._fleet.named(names, leaving=True)
-        return Answer(slots=tuple(slot_info(self._fleet, slot) for slot in slots), pid=os.getpid())
+        answer = Answer(slots=tuple(slot_info(self._fleet, slot) for slot in slots), pid=os.getpid())
+        with suppress(OSError):  # The working directory may have been deleted.
+            return replace(answer, folder=os.fsencode(Path.cwd()))
+        return answer
 
     def _reply_when(self, done: Callable[[], bool], answer: Callable[[], Answer], reply: Reply) -> None:
         if done():
@@ -176,6 +181,7 @@ class RequestHandler:
         programs = {program.name: program for program in found}
         staying = [slot for slot in self._fleet.slots.values() if slot.program.name in programs]
         if unknown := _unknown_name_error(names, staying, programs):
+            self._return_to_old_release()
             reply(Answer(False, unknown))
             return
         old, self._programs = self._programs, programs
@@ -184,9 +190,16 @@ class RequestHandler:
         slots = [slot for slot in self._fleet.named(names) if slot.name in running]
 
         def finish(error: str) -> None:
+            is_stopping = not any(slot.wanted for slot in self._fleet.slots.values())
+            if error and not is_stopping and self._return_to_old_release():
+                self._programs = old  # A process that crashes must not restart in the release that has failed.
+                self._update_programs(programs, old)
             reply(_aborted_reload_answer(error) if error else replace(self._answer(names), warning=warning))
 
         self._fleet.reload(slots, "reload requested", finish)
+
+    def _return_to_old_release(self) -> bool:
+        return self._follower is not None and self._follower.go_back()
 
     def _read_for_reload(self) -> tuple[Sequence[Program], str]:
         """Return the programs to run, and a warning if they belong to an old release. Raises ReletError."""

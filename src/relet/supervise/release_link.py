@@ -10,14 +10,16 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from relet.errors import ReletError, SettingsError
 from relet.settings import Settings
 from relet.supervise.program import Program
+from relet.work.system.announcement import STORES_VARIABLE, announced_stores
 
 _STORE_DIFFERS = (
     "it would not use the store in {path}. Stop `relet up`, keep that store outside the releases, and start it again. "
-    "Give the store's absolute path in its URL, or for a cluster as `folder` in cluster.toml"
+    "Name its SQLite file or its cluster.toml by an absolute path in `url`"
 )
 _PYTHON_DIFFERS = (
     "it does not use the Python in {path}, and a reload cannot change that. Restart `relet up` with the new release's "
@@ -50,34 +52,41 @@ class ReleaseLink:
 
     @property
     def releases(self) -> Path | None:
-        """The folder of all releases, or None if the target is not below the link's own folder.
+        """The folder of all releases, or None if this does not look like a link that a deploy changes.
 
-        Such a link usually leads to another disk, as does one at the top level, and is never changed.
+        A link to another disk has a target outside its own folder, or is at the top level. A shortcut has the name of
+        its target.
         """
         parent = self.path.parent.resolve()
-        return self.release.parent if self.release.is_relative_to(parent) and parent != parent.parent else None
+        is_nearby = self.release.is_relative_to(parent) and parent != parent.parent
+        return self.release.parent if is_nearby and self.release.name != self.path.name else None
+
+
+class _Release(NamedTuple):
+    path: Path
+    folder: Path
+    """The supervisor's working directory, which is `path` or a folder below it."""
+    configured_stores: set[Path]
 
 
 class ReleaseFollower:
     """Moves the supervisor into the release that a link leads to, unless that would change the store or the Python."""
 
-    def __init__(self, link: ReleaseLink, programs: Sequence[Program]) -> None:
+    def __init__(self, link: ReleaseLink, programs: Sequence[Program], stores_file: Path) -> None:
+        """Workers list their SQLite files in `stores_file`, because only they know a URL that is written in code."""
         self._link = link
-        self._folder = Path.cwd()
         self._python = link.through(Path(sys.prefix))
         self._python_target = Path(sys.prefix).resolve()
-        self._configured_stores = set(_configured_stores(programs))
-        self._reported_stores: dict[Path, Path] = {}
-        """The SQLite files that workers have reported, as paths through the link, and where each one first led.
+        self._current = self._previous = _Release(link.release, Path.cwd(), set(_configured_stores(programs)))
+        self._stores_file = stores_file
+        self._announced_stores: dict[Path, Path] = {}
+        """The workers' SQLite files, as paths through the link, and where each one first led."""
 
-        Only a worker knows a URL that is written in the application's code.
-        """
-
-    def record_store(self, file: str) -> None:
-        """Remember the SQLite file of a worker, so that a later release must lead to the same file."""
-        path = self._link.through(Path(file))
-        if path.is_relative_to(self._link.path) and path not in self._reported_stores:
-            self._reported_stores[path] = Path(file).resolve()
+    def begin(self) -> None:
+        """Make the workers that start from now on announce their stores."""
+        with suppress(OSError):
+            self._stores_file.unlink()
+        os.environ[STORES_VARIABLE] = str(self._stores_file)
 
     def follow(self, read: Callable[[], Sequence[Program]]) -> tuple[Sequence[Program], str]:
         """Enter the link's release, and return the programs that `read` finds there, with an empty string.
@@ -85,29 +94,44 @@ class ReleaseFollower:
         If the old release must be kept, return its programs and a warning instead. Raises ReletError if the
         configuration cannot be read, and then also keeps the old release.
         """
+        old = self._previous = self._current
         _enter(self._link.entered)
-        folder = Path.cwd()
-        release = self._link.path.resolve()
         try:
             programs = read()
         except ReletError:
             with suppress(OSError):  # The old release may have been deleted.
-                os.chdir(self._folder)
+                os.chdir(old.folder)
             raise
-        stores = set(_configured_stores(programs))
-        if folder != self._folder and (obstacle := self._find_obstacle(stores)):
-            _enter(self._folder)
-            return read(), f"keeping the old release {self._link.release} instead of {release}, because {obstacle}"
-        _move_python_path(self._link.release, release)
-        self._link.release = release
-        self._folder = folder
-        self._configured_stores = stores
+        new = _Release(self._link.path.resolve(), Path.cwd(), set(_configured_stores(programs)))
+        if new.folder != old.folder and (obstacle := self._find_obstacle(new)):
+            _enter(old.folder)
+            return read(), f"keeping the old release {old.path} instead of {new.path}, because {obstacle}"
+        self._switch_to(new)
         return programs, ""
 
-    def _find_obstacle(self, configured_stores: set[Path]) -> str:
+    def go_back(self) -> bool:
+        """Return to the release that the last `follow` has left. Return False if it has left none that still exists."""
+        if self._previous.folder == self._current.folder:
+            return False
+        try:
+            os.chdir(self._previous.folder)
+        except OSError:
+            return False
+        self._switch_to(self._previous)
+        return True
+
+    def _switch_to(self, release: _Release) -> None:
+        _move_python_path(self._current.path, release.path)
+        self._link.release = release.path
+        self._current = release
+
+    def _find_obstacle(self, new: _Release) -> str:
         """Return why the new release cannot take over, with the remedy, or an empty string if it can."""
-        abandoned = self._configured_stores - configured_stores
-        abandoned |= {target for path, target in self._reported_stores.items() if path.resolve() != target}
+        for named, target in announced_stores(self._stores_file):
+            if (path := self._link.through(named)).is_relative_to(self._link.path):
+                self._announced_stores.setdefault(path, target)
+        abandoned = self._current.configured_stores - new.configured_stores
+        abandoned |= {target for path, target in self._announced_stores.items() if path.resolve() != target}
         # The settings name a default file even if the application's code uses another store. That file does not exist.
         if store := min(filter(os.path.exists, abandoned), default=None):
             return _STORE_DIFFERS.format(path=store)

@@ -66,8 +66,7 @@ class Supervisor:
         self._patient = patient
         self._selector = DefaultSelector()
         self.fleet = Fleet(self._selector, ProcessRecord(state_dir.folder), printer, emit, self.clock, jitter())
-        if follower is not None:
-            self.fleet.on_store_reported = follower.record_store
+        self._follower = follower
         self._requests = RequestHandler(self.fleet, read, self._escalate_shutdown, emit, follower)
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
@@ -101,6 +100,8 @@ class Supervisor:
         try:
             strays.become_subreaper()
             self.fleet.record.begin()
+            if self._follower is not None:
+                self._follower.begin()
             self._requests.begin()
             while not self._should_exit():
                 self._run_once()

@@ -52,16 +52,19 @@ def test_store_and_python_inside_a_release_get_advice(cli, site, monkeypatch):
     Path("relet.db").touch()
     monkeypatch.setattr(sys, "prefix", f"{site.release(1)}/.venv")
     monkeypatch.setattr(sys, "executable", f"{site.release(1)}/.venv/bin/python")
+    Path(".venv/bin").mkdir(parents=True)
+    Path(".venv/bin/relet").touch()
     printed = cli("up", "systemd")
-    assert f"ExecStart={site.current}/.venv/bin/python " in printed.out
+    assert f"ExecStart={site.current}/.venv/bin/relet up " in printed.out
     assert "Move it out of the releases" in printed.err
     assert "systemctl restart" in printed.err
 
 
-def test_link_to_another_disk_neither_moves_the_state_nor_widens_the_sandbox(cli, tmp_path, monkeypatch):
-    project, link = tmp_path / "disk" / "shop", tmp_path / "srv" / "app"
+@pytest.mark.parametrize("name", ["srv/app", "shop"], ids=["to another disk", "shortcut"])
+def test_link_that_never_changes_neither_moves_the_state_nor_widens_the_sandbox(cli, tmp_path, monkeypatch, name):
+    project, link = tmp_path / "disk" / "shop", tmp_path / name
     project.mkdir(parents=True)
-    link.parent.mkdir()
+    link.parent.mkdir(exist_ok=True)
     link.symlink_to(project)
     monkeypatch.chdir(link)
     monkeypatch.setenv("PWD", str(link))

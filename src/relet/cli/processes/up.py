@@ -235,7 +235,7 @@ def _supervise(
     link = _link_to_follow(args)
     if link is not None and not state_dir.folder.is_relative_to(link.path):
         state_dir = StateDirectory(state_dir.folder.resolve())  # A reload may change the working directory.
-    follower = link and ReleaseFollower(link, read())
+    follower = link and ReleaseFollower(link, read(), state_dir.folder.resolve() / "stores")
     console = None if out.quiet else Console(out.stderr, out.style, as_json=_writes_json(args, out))
     logs = LogFolder(state_dir.logs) if out.quiet or out.stderr.isatty() else None
     with ExitStack() as stack:
@@ -303,10 +303,22 @@ def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Na
     answer = send_request(args, request(names))
     if answer.warning:
         out.info(answer.warning)
+    elif request in (Reload, Restart, Start):
+        _warn_about_old_release(Path(os.fsdecode(answer.folder)), out)
     if request is Delete and out.form == "text":
         out.info(f"deleted {', '.join(names) or 'all'}, until the configuration is reloaded: relet up reload")
     else:
         print_slots(answer, out)
+
+
+def _warn_about_old_release(folder: Path, out: Output) -> None:
+    """Warn if the supervisor's folder is in another release than the link in which this command runs."""
+    link = ReleaseLink.find()
+    if link and link.releases and folder.is_relative_to(link.releases) and not folder.is_relative_to(link.release):
+        out.info(
+            f"The supervisor still runs in {folder}, although {link.path} leads to {link.release}. Only `relet up "
+            f"reload` follows the link, and only if `relet up` was started with PWD={link.entered}."
+        )
 
 
 def run_scale(args: Namespace, out: Output) -> None:

@@ -49,8 +49,7 @@ def run_systemd(args: Namespace, out: Output) -> None:
     link = ReleaseLink.find()
     if link is not None and folder.is_relative_to(link.release):
         service = _behind_link(service, link, state_folder)
-    python = link.through(Path(sys.executable)) if link and service.releases else sys.executable
-    relet = [str(python), "-m", "relet"]
+    relet = _relet_behind(link) if link and service.releases else [sys.executable, "-m", "relet"]
     node = f"{service.name}-node" if is_cluster(url) else ""
     if args.node:
         lines = node_unit(replace(service, command=[*relet, "cluster", "node"]))
@@ -67,6 +66,15 @@ def run_systemd(args: Namespace, out: Output) -> None:
     if service.uses_runtime_folder and not args.node:
         runtime = RUNTIME_STATE_FOLDER.replace("%t", "/run" if args.user else "$XDG_RUNTIME_DIR")
         out.info(f"To see its processes: relet up status --folder {runtime.replace('%N', service.name)}")
+
+
+def _relet_behind(link: ReleaseLink) -> list[str]:
+    """Return the command that runs Relet with the Python of whichever release the link leads to."""
+    python = link.through(Path(sys.executable))
+    script = python.with_name("relet")
+    # The script's first line names its release's own Python. A supervisor that was started through the link's Python
+    # would, after a deploy, restart the old release's workers with the new release's packages.
+    return [str(script)] if python.is_relative_to(link.path) and script.exists() else [str(python), "-m", "relet"]
 
 
 def _supervisor_service(service: Service, relet: list[str], folder_flags: list[str], node: str) -> Service:

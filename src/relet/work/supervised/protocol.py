@@ -59,8 +59,6 @@ class Report(msgspec.Struct, tag="report", frozen=True):
     """
     grace_us: int = 0
     """How long the worker waits for its jobs at shutdown. Its code may set more than the supervisor can see."""
-    store_file: str = ""
-    """The absolute path of the worker's SQLite file, with its links unresolved. It is empty for other stores."""
 
 
 class Drain(msgspec.Struct, tag="drain", frozen=True):

@@ -13,7 +13,6 @@ from relet.errors import StoreError
 from relet.formats.duration import MAX_US
 from relet.runtime.threads import Thread
 from relet.runtime.version import __version__
-from relet.store.open import sqlite_file
 from relet.store.port.store import Store
 from relet.work.supervised.client import SupervisorClient
 from relet.work.supervised.protocol import Died, Drain, Order, Phase, Report, Weigh
@@ -44,7 +43,6 @@ class SupervisedWorker:
         self._open_store: Callable[[], Store] | None = None
         self._estimate_thread: Thread | None = None
         self._estimate = (0, 0)
-        self._store_file = ""
 
     def on_event(self, event: str, /, **_: Any) -> None:
         """Handle a worker event, and report to the supervisor if it changes the status."""
@@ -58,9 +56,6 @@ class SupervisedWorker:
         """
         with self._lock:
             self._open_store = open_store
-            if self.supervisor_client is not None and (file := sqlite_file(worker.settings.url)):
-                # A report is UTF-8, which a path need not be.
-                self._store_file = os.fsencode(file.absolute()).decode(errors="replace")
             for death in self._deaths:
                 worker.died(death.session, death.cause)
             worker.start()
@@ -97,7 +92,6 @@ class SupervisedWorker:
             status.lag_seconds,
             status.lease_age_seconds,
             self._worker.settings.grace_us,
-            self._store_file,
         )
 
     def obey(self, order: Order) -> None:

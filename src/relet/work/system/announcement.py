@@ -2,10 +2,13 @@
 
 Examples are Celery's own worker, and `relet worker` behind a shell. The supervisor then leaves the worker's child
 processes to it, and waits for its grace. The message goes through a file, because launchers close inherited sockets.
+
+In the same way, every supervised worker names its SQLite file, which a new release must lead to as well.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 from collections.abc import Callable
@@ -14,6 +17,8 @@ from pathlib import Path
 
 VARIABLE = "RELET_WORKERS_FILE"
 """The environment variable that names the file in which the workers of one supervised command list themselves."""
+STORES_VARIABLE = "RELET_STORES_FILE"
+"""The environment variable that names the file in which all supervised workers list their SQLite files."""
 END_OF_GRACE = "SIGURG"
 """The signal that ends the grace of an announced worker early. Celery does not use it, and it is ignored by default."""
 
@@ -46,6 +51,22 @@ def forks_file(workers_file: Path) -> Path:
 def _add_this_process(path: Path, grace_us: int) -> None:
     with suppress(OSError), path.open("a") as file:
         file.write(f"{os.getpid()} {grace_us}\n")
+
+
+def announce_store(store: Path) -> None:
+    """Tell a supervisor that follows a link which SQLite file this worker uses, and where that path leads now."""
+    if path := os.environ.get(STORES_VARIABLE):
+        paths = store.absolute(), store.resolve()
+        if paths not in announced_stores(Path(path)):
+            with suppress(OSError), Path(path).open("a") as file:
+                file.write(json.dumps([str(one) for one in paths]) + "\n")
+
+
+def announced_stores(file: Path) -> list[tuple[Path, Path]]:
+    """Return the SQLite files that workers have announced, each as they name it and with its links resolved."""
+    with suppress(OSError, ValueError):
+        return [(Path(named), Path(target)) for named, target in map(json.loads, file.read_text().splitlines())]
+    return []
 
 
 def on_end_of_grace(action: Callable[[], None]) -> None:
