@@ -253,14 +253,17 @@ def test_caller_writes_an_unsuitable_call_itself(bed: ClusterBed, jobs: list[New
     assert bed.relay.outcomes == []
 
 
-def test_enqueue_in_a_transaction_is_rolled_back_with_it(bed: ClusterBed):
+def test_enqueue_and_turn_in_a_transaction_are_rolled_back_with_it(bed: ClusterBed):
     db = bed.db()
     bed.log.join = lambda _ticket: Queued(
         bed.log.head(), 0
     )  # The transaction then has no ticket that could stop the call.
+    worker = Worker(store := bed.store_on(db))
+    job = put_new(store)
     with pytest.raises(KeyError), db.long_transaction():
-        raise KeyError(put_new(bed.store_on(db)))
-    assert job_ids(bed) == []
+        raise KeyError(put_new(store), worker.claim())
+    assert job_ids(bed) == [job]
+    assert worker.take().epoch == 1
 
 
 def test_encrypted_store_sends_nothing_to_the_relay(bed: ClusterBed):
