@@ -317,7 +317,7 @@ def _warn_about_old_release(folder: Path, out: Output) -> None:
     if link and link.releases and folder.is_relative_to(link.releases) and not folder.is_relative_to(link.release):
         out.info(
             f"The supervisor still runs in {folder}, although {link.path} leads to {link.release}. Only `relet up "
-            f"reload` follows the link, and only if `relet up` was started with PWD={link.entered}."
+            f"reload` follows the link, and only if `relet up` was started with the variable PWD set to {link.entered}."
         )
 
 
