@@ -89,14 +89,16 @@ def measure_with_workers() -> Iterator[tuple[str, str]]:
             yield f"{load.label}: jobs finished", f"{median(one.jobs_a_second for one in results):.0f} jobs/s"
 
 
-def measure(nodes: LocalCluster, folder: Path, jobs: int) -> Iterator[tuple[str, str]]:
+def measure(nodes: LocalCluster, jobs: int) -> Iterator[tuple[str, str]]:
     """Yield the label and the value of each measurement."""
     yield "from an enqueue on one node to the claim on another, median", f"{cross_node_latency_ms(nodes):.0f} ms"
     faults = {"etcd is killed": nodes.kill_etcd, "whole node is killed": nodes.kill, "node freezes": nodes.freeze}
     for name, fault in faults.items():
         longest = max(failover_seconds(nodes, fault) for _ in range(3))
         yield f"pause of an enqueue when the leader's {name}, longest of 3", f"{longest:.1f} s"
-    pairs = [(drain_rate(nodes, nodes.url(1)), drain_rate(nodes, f"sqlite:///{folder}/plain.db")) for _ in range(3)]
+    with TemporaryDirectory() as folder:
+        file_url = f"sqlite:///{folder}/plain.db"
+        pairs = [(drain_rate(nodes, nodes.url(1)), drain_rate(nodes, file_url)) for _ in range(3)]
     yield "jobs claimed and finished, 500 in each transaction", f"{median(ours for ours, _ in pairs):,.0f} jobs/s"
     yield "that rate, relative to one SQLite file", f"{median(ours / plain for ours, plain in pairs):.2f}"
     for _ in range(3, jobs // JOBS_PER_ROUND):
@@ -126,7 +128,7 @@ def main() -> None:
 
     add_rows(measure_with_workers())
     with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
-        add_rows(measure(nodes, Path(folder), args.jobs))
+        add_rows(measure(nodes, args.jobs))
     save_tables(args.tables, {"cluster": "\n".join(lines)})
 
 
