@@ -13,7 +13,8 @@ from relet import App
 from relet.errors import SettingsError
 from relet.store.cluster.members import plan
 from relet.supervise.config import programs
-from relet.supervise.release_link import ReleaseFollower, ReleaseLink
+from relet.supervise.release_follower import ReleaseFollower
+from relet.supervise.release_link import ReleaseLink
 from relet.work.system.announcement import STORES_VARIABLE, announce_store
 from tests.support.releases import Site
 from tests.support.waiting import until

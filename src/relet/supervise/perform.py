@@ -19,7 +19,7 @@ from relet.supervise.autoscale import RequestEstimate, Scaler, ScaleTo
 from relet.supervise.control import Answer, AskStatus, Delete, End, Reload, Reply, Request, Restart, Scale, Start, Stop
 from relet.supervise.fleet import Fleet
 from relet.supervise.program import Program, ProgramKind
-from relet.supervise.release_link import ReleaseFollower
+from relet.supervise.release_follower import ReleaseFollower
 from relet.supervise.slot import INITIAL_REPORT, ProcessState, Slot, SlotState
 
 NEVER = FAR_FUTURE

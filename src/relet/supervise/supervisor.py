@@ -23,7 +23,7 @@ from relet.supervise.fleet import Fleet, Printer
 from relet.supervise.perform import RequestHandler
 from relet.supervise.program import EXIT_UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
-from relet.supervise.release_link import ReleaseFollower
+from relet.supervise.release_follower import ReleaseFollower
 from relet.supervise.slot import Slot
 from relet.supervise.state_dir import StateDirectory
 from relet.supervise.systemd import SystemdNotifier

@@ -54,7 +54,7 @@ from relet.supervise.control import (
     call_supervisor,
 )
 from relet.supervise.program import Program
-from relet.supervise.release_link import ReleaseFollower, ReleaseLink
+from relet.supervise.release_link import ReleaseLink
 from relet.supervise.state_dir import FOLDER, StateDirectory
 
 if TYPE_CHECKING:
@@ -229,6 +229,7 @@ def _supervise(
     """
     from relet.cli.processes.process_log import logging_to
     from relet.supervise.logfiles import LogFolder
+    from relet.supervise.release_follower import ReleaseFollower
     from relet.supervise.supervisor import Supervisor
 
     state_dir = state_dir_of(args)
