@@ -14,24 +14,27 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from threading import Event
+from threading import Event, Thread
 from uuid import uuid4
 
 import pytest
 
 from relet import App
 from relet.cli import main
-from relet.clock import HOUR, SECOND
+from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import Refused, SettingsError, StoreError, StoreFull, StoreUnavailable
 from relet.store.backup import backup
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES
-from relet.store.cluster.etcd import prefix_range
-from relet.store.cluster.etcd_log import MEAN_BYTES, PAGE_REVISIONS, PART_PREFIX, EtcdLog
+from relet.store.cluster.etcd import KeyValue, prefix_range
+from relet.store.cluster.etcd_log import MEAN_BYTES, PAGE_REVISIONS, PART_PREFIX, QUEUE_PREFIX, EtcdLog
+from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import FORMAT, PART_BYTES, Entry, LoggedEntry, NoAnswer, Trimmed, WriterTicket
 from relet.store.cluster.members import remove_member
+from relet.store.cluster.node import monitor
+from relet.store.cluster.node.state import NodeContext, WriterQueue
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.open import local_connection
 from relet.store.cluster.replica import connect
@@ -269,6 +272,30 @@ def test_a_process_that_died_while_queued_to_write_does_not_block_writes_on_othe
     with etcd_of(nodes, 2) as etcd:
         eventually(lambda: EtcdLog(etcd, 2).join(WriterTicket("dead", HOUR)))
     traffic.wait_for_writes(1, 3)
+
+
+def test_monitor_waits_for_a_frozen_node_only_until_its_turn_ends(
+    nodes: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    frozen, observer = others(nodes.leader())
+    monkeypatch.setattr(monitor, "STATUS_TIMEOUT_US", HOUR)
+    clock = ManualClock()
+    queue = WriterQueue(observer, clock)
+    tickets = [
+        KeyValue(QUEUE_PREFIX + b"%d/writer" % node, b"%d" % SECOND, create_revision=place)
+        for place, node in enumerate((frozen, observer), 1)
+    ]
+    queue.reset(tickets, len(tickets))
+    assert queue.holder().node == frozen
+    clock.advance(SECOND // 2)
+    nodes.freeze(frozen)
+    with NodeFolder(tmp_path / "state", observer).locked() as state, etcd_of(nodes, observer) as etcd:
+        context = NodeContext(nodes.cluster, nodes.folder(observer), state, clock, lambda *_, **__: None)
+        monkeypatch.setattr(context, "etcd", lambda: etcd)  # A monitor never closes its connection.
+        check = Thread(target=monitor.Monitor(context, queue).step, daemon=True)
+        check.start()
+        until(lambda: not check.is_alive())
+    nodes.thaw(frozen)
 
 
 def test_very_large_transaction_is_replicated_to_all_nodes(nodes: LocalCluster):

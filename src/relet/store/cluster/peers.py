@@ -78,12 +78,17 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
 
 
-def fetch_statuses(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES) -> dict[int, NodeStatus]:
-    """Query the nodes in parallel, and return the status of each one that replies within `STATUS_TIMEOUT_US`."""
-    return {node: reply for node, reply in poll_nodes(cluster, context, nodes).items() if isinstance(reply, NodeStatus)}
+def fetch_statuses(
+    cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES, timeout_us: int = STATUS_TIMEOUT_US
+) -> dict[int, NodeStatus]:
+    """Query the nodes in parallel, and return the status of each one that replies in time."""
+    replies = poll_nodes(cluster, context, nodes, timeout_us)
+    return {node: reply for node, reply in replies.items() if isinstance(reply, NodeStatus)}
 
 
-def poll_nodes(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES) -> dict[int, NodeStatus | NoAnswer]:
+def poll_nodes(
+    cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES, timeout_us: int = STATUS_TIMEOUT_US
+) -> dict[int, NodeStatus | NoAnswer]:
     """Query the nodes in parallel, and return each one's status or error. Nodes that take too long are omitted."""
     replies: dict[int, NodeStatus | NoAnswer] = {}
     clock = SystemClock()
@@ -91,7 +96,7 @@ def poll_nodes(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NOD
     def query(node: int) -> None:
         requested_at = clock.now()
         try:
-            status = _call(cluster.addresses[node], context, "/status", None, NodeStatus, STATUS_TIMEOUT_US)
+            status = _call(cluster.addresses[node], context, "/status", None, NodeStatus, timeout_us)
         except NoAnswer as failure:
             replies[node] = failure
         else:
@@ -103,7 +108,7 @@ def poll_nodes(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NOD
     threads = [Thread(target=query, args=(node,), daemon=True) for node in nodes]
     for thread in threads:
         thread.start()
-    deadline = clock.steady() + STATUS_TIMEOUT_US
+    deadline = clock.steady() + timeout_us
     for thread in threads:
         thread.join(max(0, deadline - clock.steady()) / SECOND)
     return {node: replies[node] for node in nodes if node in replies}

@@ -24,7 +24,7 @@ from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.node.state import FrontNode, NodeContext, WriterQueue
 from relet.store.cluster.node_status import node_problem
 from relet.store.cluster.obstacles import Obstacle
-from relet.store.cluster.peers import fetch_statuses
+from relet.store.cluster.peers import STATUS_TIMEOUT_US, fetch_statuses
 from relet.store.sqlite.driver import ApswDriver
 
 ELECTION_GRACE_US = 5 * SECOND
@@ -155,7 +155,9 @@ class Monitor:
 
     def _is_node_reachable(self, holder: FrontNode) -> bool:
         other = holder.node
-        node_statuses = fetch_statuses(self._node.cluster.reread(), self._node.tls, [other])
+        # A frozen node never replies. All writers wait during this call, so it must end with that node's turn.
+        timeout_us = min(holder.allowed_us - holder.held_us, STATUS_TIMEOUT_US)
+        node_statuses = fetch_statuses(self._node.cluster.reread(), self._node.tls, [other], timeout_us)
         return other in node_statuses and node_statuses[other].has_majority
 
 
