@@ -40,13 +40,14 @@ class Faulty:
     def __init__(self, nodes: LocalCluster, order: Path) -> None:
         self.nodes = nodes
         self._order = order
+        self._killed: list[int] = []
 
     def repair(self) -> None:
         """Bring back the node that a fault has hit, and wait until its relay has dealt with what it was sent."""
         nodes = self.nodes
+        nodes.kill(*self._killed)  # The killed process may still be exiting.
+        self._killed = []
         for node in NODES:
-            if node in nodes.running and not nodes.running[node].is_running:
-                nodes.kill(node)
             program = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.store.cluster.faulty_relay"]
             nodes.start(node, [*program, str(self._order)])
             nodes.thaw(node)
@@ -54,7 +55,8 @@ class Faulty:
         assert are_equal(nodes)
 
     def arm(self, node: int, fault: str) -> None:
-        use_relay(self.nodes, node)
+        relay = use_relay(self.nodes, node)
+        self._killed = [relay] if fault.endswith("kill") else []
         self._order.write_text(fault)
 
     @property
