@@ -18,6 +18,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
 from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.store.connections.proxies import without_proxies
+from relet.store.db.codes import Resolution
 from relet.store.db.db_connection import Params, Row, SqlScript, SqlStep
 from relet.store.db.moved import moved_error
 from relet.store.db.statements import LazyStatements, for_postgres, for_sqlite, load, parameters, rename
@@ -667,8 +668,10 @@ def _insert_chunk(jobs: Sequence[NewJob], *, repeatable: bool) -> SqlScript[None
     # Insert those jobs as `waiting`, and decide after the commit when they may run.
     if has_share(jobs[0]) or jobs[0].waits:
         name = "bulk_waiting"
-        zeros = [0] * len(jobs)
-        params |= _LISTS.due(jobs) | {"edge_integers": zeros, "told_integers": zeros}
+        params |= _LISTS.due(jobs) | {
+            "edge_integers": [0] * len(jobs),
+            "told_integers": [Resolution.PENDING] * len(jobs),
+        }
     elif any(job.is_timed for job in jobs):
         name = "bulk_due"
         params = params | _LISTS.due(jobs)

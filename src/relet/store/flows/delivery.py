@@ -32,6 +32,7 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from relet.job.steps import StepKind
+from relet.store.db.codes import Pending
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Params, Row, SqlScript, SqlStep, Tx
 from relet.store.db.retention import retention_params
@@ -41,7 +42,7 @@ from relet.store.flows.waits import wait_params
 from relet.store.port.flows import EventHorizon, NewEvent
 from relet.store.port.isolation import Selection
 
-_ANSWERED = {"pending": 2}
+_ANSWERED = {"pending": Pending.WAKE}
 
 
 # ── Delivery ──

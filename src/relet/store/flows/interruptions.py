@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from relet.formats.ids import id_text
 from relet.job.at_most_once import RunHistory
 from relet.job.job import options_of
-from relet.job.steps import INTERRUPTED_CHILD
+from relet.job.steps import Defect
 from relet.store.db.db_connection import Tx
 
 
@@ -31,7 +31,9 @@ def find_interrupted(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, bytes]:
         roots: dict[bytes, list[bytes]] = {}
         for root, job_id, defect in sorted(level):
             # A flow's retry enqueues a deleted child again. Only its step still knows how that child ended.
-            is_interrupted = histories[job_id].is_interrupted if job_id in histories else defect == INTERRUPTED_CHILD
+            is_interrupted = (
+                histories[job_id].is_interrupted if job_id in histories else defect == Defect.INTERRUPTED_CHILD
+            )
             if is_interrupted:
                 found.setdefault(root, job_id)
             else:

@@ -13,6 +13,7 @@ from relet.formats.ids import id_text
 from relet.formats.textsafe import storable
 from relet.job.steps import FIRST_WINNER, StepKind, StepRow, StepState, awaited_breaker, event_of
 from relet.rules.why.flows import find_step
+from relet.store.db.codes import Pending
 from relet.store.db.db_connection import Row, Tx
 from relet.store.flows.reading import flows_among, step_key_params, step_of, steps_of_round
 from relet.store.port.flows import StepRecord
@@ -46,7 +47,7 @@ def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
 
 def wait_params(key: Row) -> dict[str, Any]:
     """Return the primary key of a waiting flow step and the name of the awaited event, as SQL parameters."""
-    return step_key_params(key) | {"event": event_of(key[2]), "pending": 0}
+    return step_key_params(key) | {"event": event_of(key[2]), "pending": Pending.NOTHING}
 
 
 def wait_params_of(row: StepRow) -> dict[str, Any]:

@@ -14,7 +14,7 @@ opened(name) as (
     where h.name not in (select name from active_hold where rate = '' or next_at > relet.now_us())),
 -- The flows that an event or the end of a child may wake.
 answered(job_id) as (
-    select job_id from (select s.job_id from relet.step s where s.pending > 0 limit :cap) marked
+    select job_id from (select s.job_id from relet.step s where s.pending > Pending.NOTHING limit :cap) marked
     union all
     select job_id from (
         select s.job_id from relet.event e
@@ -39,6 +39,6 @@ select queue from (
     select w.queue from relet.limit_rule l cross join relet.waiting w
     where l.origin = '' and w.limit_name = l.name limit :cap) undeclared
 union
-select queue from (select n.queue from relet.waiting n where n.told = 0 limit :cap) unresolved
+select queue from (select n.queue from relet.waiting n where n.told = Resolution.PENDING limit :cap) unresolved
 union
 select s.queue from answered a lookup join relet.scheduled s on s.job_id = a.job_id;

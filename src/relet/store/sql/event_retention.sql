@@ -25,7 +25,7 @@ from (select case when f.job_id is null then j.task end as task,
             union all select p.job_id from relet.dead p where p.plain is null) o
       join relet.job j on j.id = o.job_id
       left join relet.flow f on f.job_id = o.job_id
-      where f.undoes is null and coalesce(f.released, 0) = 0) m
+      where f.undoes is null and coalesce(f.released, Undo.HELD) = Undo.HELD) m
 group by m.task
 union all
 select null, relet.flow_mark(), case when relet.flow_mark() is null then f.since_at else relet.flow_events_since() end

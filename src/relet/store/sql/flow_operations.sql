@@ -1,16 +1,17 @@
 -- Skip a sleep, and retry a flow from a chosen step. See `flows/waits.py` and `flows/reset.py`.
 
 -- name: step_skip
--- Make an open sleep or wait due now. `pending` = 2 wakes the flow, also if it is leaving its worker at this moment.
+-- Make an open sleep or wait due now. `Pending.WAKE` wakes the flow, also if it is leaving its worker at this moment.
 update relet.step
-set due_at = case when due_at < relet.now_us() then due_at else relet.now_us() end, pending = 2, said_by = :by
+set due_at = case when due_at < relet.now_us() then due_at else relet.now_us() end, pending = Pending.WAKE, said_by = :by
 where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open';
 
 -- name: step_keep_reset
 -- Store the inactive form of a record. `:n` is 1 if the step has succeeded, and so needs a new idempotency key.
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, tries, doubt, pending, error_kind, error, stack,
                         generation, event_position)
-select s.job_id, -s.round, s.name, s.key, s.seq, s.kind, 'done', relet.now_us(), 0, 0, 0, '', '', '', :n, relet.event_mark()
+select s.job_id, -s.round, s.name, s.key, s.seq, s.kind, 'done', relet.now_us(), 0, 0, Pending.NOTHING, '', '', '', :n,
+       relet.event_mark()
 from relet.step s where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key
 on conflict (job_id, round, name, key) do update
 set generation = relet.step.generation + excluded.generation, started_at = excluded.started_at,

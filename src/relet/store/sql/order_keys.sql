@@ -1,5 +1,5 @@
 -- Order keys. The jobs of one key form a "line" (table `order_line`), whose first job is its "head". A job behind the
--- head is in `waiting` with `told` = 2 and one extra count in `edges`. The statements that advance many keys at once
+-- head is in `waiting` with `Resolution.BEHIND_KEY` and one extra count in `edges`. The statements that advance many keys at once
 -- are in each engine's own folder.
 
 -- name: order_arrivals
@@ -14,13 +14,14 @@ delete from relet.order_arrival where id = :id returning keys;
 -- Make a job the head of its order key when something else may still block it. If it has parents, mark it for
 -- dependency resolution.
 update relet.waiting
-set edges = edges - 1, told = case when edges > 1 then 0 else 1 end, order_key = null, order_place = null
+set edges = edges - 1, told = case when edges > 1 then Resolution.PENDING else Resolution.DONE end, order_key = null,
+    order_place = null
 where job_id = :job_id
 returning job_id, flags, edges;
 
 -- name: order_requeue
 -- Prepare a retried dead job to rejoin its order key, which has moved on without it.
-update relet.waiting set edges = 1, told = 2 where job_id = :job_id;
+update relet.waiting set edges = 1, told = Resolution.BEHIND_KEY where job_id = :job_id;
 
 -- name: order_jump
 -- Put a job ahead of all jobs that wait for its order key. The caller has locked the job.
@@ -49,7 +50,7 @@ where l.key = :key and w.edges > 0;
 
 -- name: order_step_back
 -- Turn a head back into a job that waits for its order key. This undoes `order_front`.
-update relet.waiting set edges = edges + 1, told = 2 where job_id = :job_id;
+update relet.waiting set edges = edges + 1, told = Resolution.BEHIND_KEY where job_id = :job_id;
 
 -- name: order_rejoined
 -- Return the retried jobs that wait for an order key and are this parent, or members of this batch. A batch that
@@ -60,7 +61,7 @@ select m.batch_id, w.job_id from relet.member m cross join relet.waiting w
 where m.batch_id = :parent_id and w.job_id = m.job_id and w.order_key is not null and w.epoch > 0
   and exists (select 1 from relet.order_line) and not exists (
       select 1 from relet.edge e cross join relet.waiting c
-      where e.parent_id = :parent_id and e.outcome is null and c.job_id = e.child_id and c.told = 1);
+      where e.parent_id = :parent_id and e.outcome is null and c.job_id = e.child_id and c.told = Resolution.DONE);
 
 -- name: order_overtaken
 -- Return the job if a job ahead of it under its order key has never run, and so may have to wait for parents.

@@ -30,7 +30,8 @@ select
     -- CANCELS
     exists (select 1 from relet.control),
     -- UNTIED
-    exists (select 1 from relet.waiting w where w.told = 0) or exists (select 1 from relet.slot s where s.epoch < 0)
+    exists (select 1 from relet.waiting w where w.told = Resolution.PENDING)
+    or exists (select 1 from relet.slot s where s.epoch < 0)
     or exists (select 1 from relet.order_arrival),
     -- CROWDS
     exists (select 1 from relet.crowd)
@@ -38,7 +39,8 @@ select
     -- LINES
     exists (select 1 from relet.order_line),
     -- FLOWS
-    exists (select 1 from relet.event e where e.delivered is null) or exists (select 1 from relet.step s where s.pending > 0),
+    exists (select 1 from relet.event e where e.delivered is null)
+    or exists (select 1 from relet.step s where s.pending > Pending.NOTHING),
     -- WAITING
     exists (select 1 from relet.waiting) or exists (select 1 from relet.slot)
     or exists (select 1 from relet.batch b where b.ended_at is null),

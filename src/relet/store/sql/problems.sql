@@ -14,7 +14,8 @@ limit :limit;
 select j.task, d.job_id, d.failed_at
 from (select job_id, failed_at from relet.dead where resolved = 0 order by failed_at desc limit :cap) d
 cross join relet.flow f cross join relet.waiting w cross join relet.job j
-where exists (select 1 from relet.flow) and f.job_id = d.job_id and f.released = 0 and w.job_id = f.undo_id and j.id = f.job_id
+where exists (select 1 from relet.flow) and f.job_id = d.job_id and f.released = Undo.HELD and w.job_id = f.undo_id
+  and j.id = f.job_id
   and exists (select 1 from relet.step s where s.job_id = f.job_id and s.round = f.round and s.undo <> '' and (
       s.state = 'done' or s.value is not null or s.doubt <> 0 or s.state = 'open' and s.due_at is null))
 limit :limit;
@@ -210,7 +211,7 @@ select c.job_id, c.task, min(case when s.error like '{ "$encrypted"%' then s.err
 from (select job_id, task, queue, epoch, flags, run_at from relet.scheduled where run_at is not null order by run_at limit :cap) c
 lookup join relet.step s on s.job_id = c.job_id and s.state = 'open' and s.kind = 'step'
 lookup join relet.attempt a on a.job_id = c.job_id and a.epoch = c.epoch
-where c.flags & 512 <> 0 and s.tries > 0 and s.error <> '' and (:excused = 1 or s.error_kind not like '%RetryLater')
+where c.flags & Flag.FLOW <> 0 and s.tries > 0 and s.error <> '' and (:excused = 1 or s.error_kind not like '%RetryLater')
 group by c.job_id, c.task, c.queue, a.ended_at
 limit :limit;
 
@@ -264,7 +265,7 @@ select d.queue, min(d.due_at) from (
                    where run_at <= (select relet.now_us()) order by run_at limit :cap) s
     union all
     select queue, case when run_at > since then run_at else since end
-    from (select queue, run_at, since from relet.waiting where told = 0 limit :cap) w
+    from (select queue, run_at, since from relet.waiting where told = Resolution.PENDING limit :cap) w
     union all
     select queue, case when run_at > since then run_at else since end
     from (select queue, run_at, since, order_key from relet.waiting where order_key is not null limit :cap) o

@@ -7,7 +7,7 @@ select f.undo_id, f.job_id, j.task, j.options, (select u.options from relet.job 
        (select count(*) from relet.order_line l where l.job_id = f.job_id)
 from relet.flow f cross join relet.job j
 where f.job_id = :job_id and j.id = :job_id
-  and (f.released = 1 or (select e.outcome from relet.finished e where e.job_id = :job_id) = 'cancelled')
+  and (f.released = Undo.RELEASED or (select e.outcome from relet.finished e where e.job_id = :job_id) = 'cancelled')
   and (select e.outcome is null from relet.edge e where e.child_id = f.undo_id and e.parent_id = :job_id);
 
 -- name: undo_add_flags
@@ -51,7 +51,8 @@ from (
     select s.child_id as id, (
         select f.undo_id from relet.flow f
         where f.job_id = s.child_id
-          and (f.released = 1 or (select e.outcome from relet.finished e where e.job_id = s.child_id) = 'cancelled')) as undo_id
+          and (f.released = Undo.RELEASED
+               or (select e.outcome from relet.finished e where e.job_id = s.child_id) = 'cancelled')) as undo_id
     from relet.step s
     where s.job_id = :job_id and s.state <> 'done' and coalesce(s.child_id, s.job_id) <> s.job_id) c;
 

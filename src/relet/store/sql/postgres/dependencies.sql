@@ -36,7 +36,8 @@ cross join lateral (select w.job_id, w.flags from relet.waiting w where w.job_id
 select w.job_id, w.flags
 from unnest(:job_ids) as c(id)
 cross join lateral (
-    select * from (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id and w.flags & 1 = 0 limit 1 for update) keyless
+    select * from (select w.job_id, w.flags from relet.waiting w
+                   where w.job_id = c.id and w.flags & Flag.UNIQUE = 0 limit 1 for update) keyless
     union all
     select * from (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id limit 1 for update skip locked) keyed
     limit 1) w;
@@ -60,7 +61,7 @@ cross join lateral (select w.* from relet.waiting w where w.job_id = c.id and w.
 
 -- name: free_ready
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, relet.next_seq() * case when w.flags & (2048 | 16384) = 0 then 1 else -1 end,
+select w.queue, w.rank, relet.next_seq() * case when w.flags & (Flag.RESUMES | Flag.KEEPS_PLACE) = 0 then 1 else -1 end,
        w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
 from unnest(:job_ids) as c(id)
@@ -89,25 +90,25 @@ cross join lateral (
       and e.place >= coalesce((select w.resolve_from from relet.waiting w where w.job_id = c.id), -1) offset 0) e;
 
 -- name: parent_mark_running
-update relet.running p set flags = p.flags | 2
+update relet.running p set flags = p.flags | Flag.PARENT
 where p.job_id = any(array(
     select h.job_id from unnest(:parent_ids) as c(id)
     cross join lateral (select h.job_id from relet.running h where h.job_id = c.id limit 1 for update skip locked) h))
 returning p.job_id;
 -- name: parent_mark_waiting
-update relet.waiting p set flags = p.flags | 2
+update relet.waiting p set flags = p.flags | Flag.PARENT
 where p.job_id = any(array(
     select h.job_id from unnest(:parent_ids) as c(id)
     cross join lateral (select h.job_id from relet.waiting h where h.job_id = c.id limit 1 for update skip locked) h))
 returning p.job_id;
 -- name: parent_mark_scheduled
-update relet.scheduled p set flags = p.flags | 2
+update relet.scheduled p set flags = p.flags | Flag.PARENT
 where p.job_id = any(array(
     select h.job_id from unnest(:parent_ids) as c(id)
     cross join lateral (select h.job_id from relet.scheduled h where h.job_id = c.id limit 1 for update skip locked) h))
 returning p.job_id;
 -- name: parent_mark_ready
-update relet.ready p set flags = p.flags | 2
+update relet.ready p set flags = p.flags | Flag.PARENT
 where p.job_id = any(array(
     select h.job_id from unnest(:parent_ids) as c(id)
     cross join lateral (select h.job_id from relet.ready h where h.job_id = c.id limit 1 for update skip locked) h))
@@ -130,7 +131,8 @@ select j.id from unnest(:parent_ids) as c(id) cross join lateral (select j.id fr
 select w.job_id, w.flags
 from unnest(:job_ids) as c(id)
 cross join lateral (
-    select w.job_id, w.flags from relet.waiting w where w.job_id = c.id and w.told = 0 limit 1 for update skip locked) w;
+    select w.job_id, w.flags from relet.waiting w where w.job_id = c.id and w.told = Resolution.PENDING
+           limit 1 for update skip locked) w;
 
 -- name: edge_end_one
 update relet.edge e set outcome = case p.outcome when 'retryable' then 'failed' else p.outcome end
@@ -139,7 +141,7 @@ where e.child_id = p.child_id and e.parent_id = p.parent_id and e.outcome is nul
 returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: resolve_done
-update relet.waiting w set told = 1, resolve_from = null
+update relet.waiting w set told = Resolution.DONE, resolve_from = null
 where w.job_id = any(:job_ids) returning w.job_id, w.edges;
 
 -- name: part_waiting
@@ -155,5 +157,6 @@ now as (
                                edges, told, since)
     select d.id, d.run_at, d.queue, d.rank, d.task, d.needs, :flags, 0, 0, 0, 0, 0,
            -- An order key counts as one more edge, as in `enqueue_waiting`.
-           d.edges + (:flags & 4096) / 4096, case when :flags & 4096 = 0 then d.told else 2 end, d.created_at
+           d.edges + (:flags & Flag.ORDERED) / Flag.ORDERED,
+           case when :flags & Flag.ORDERED = 0 then d.told else Resolution.BEHIND_KEY end, d.created_at
     from due d)

@@ -7,7 +7,7 @@
 with refusal as materialized (
     select q.name, case when q.reopen_at <= relet.now_us() then null else q.closed_by end as closed_by, q.close_reason from relet.queue q
     where q.name = any(:name_texts) and (q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us())
-                                         or q.fair = 1 and :flags & 64 = 0)
+                                         or q.fair = 1 and :flags & Flag.FAIR = 0)
     order by q.closed_at is null, q.name limit 1),
 
 -- name: part_keyless

@@ -33,7 +33,7 @@ where relet.step.state = 'open';
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
                         error_kind, error, stack, pending, result_no)
 select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, (select relet.now_us()), 0, 0, w.task, w.value,
-       '', '', '', 0, nullif(w.result_no, 0)
+       '', '', '', Pending.NOTHING, nullif(w.result_no, 0)
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts,
             :result_no_integers)
     as w(job_id, round, name, key, seq, started_at, task, value, result_no)
@@ -76,12 +76,12 @@ begun as (
     cross join lateral (select j.created_at, j.options from relet.job j where j.id = f.job_id limit 1) j
     on conflict do nothing),
 flagged as (
-    update relet.running r set flags = r.flags | 512 where r.job_id = any((select job_ids from firsts)::uuid[])),
+    update relet.running r set flags = r.flags | Flag.FLOW where r.job_id = any((select job_ids from firsts)::uuid[])),
 done as (
     insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
                             error_kind, error, stack, pending, result_no)
-    select a.job_id, a.round, a.name, a.key, a.seq, 'step', 'done', a.started_at, a.now, 0, 0, a.task, a.value, '', '', '', 0,
-           nullif(a.result_no, 0)
+    select a.job_id, a.round, a.name, a.key, a.seq, 'step', 'done', a.started_at, a.now, 0, 0, a.task, a.value,
+           '', '', '', Pending.NOTHING, nullif(a.result_no, 0)
     from asked a where a.stands
     on conflict (job_id, round, name, key) do update
     set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,

@@ -66,7 +66,8 @@ with gate as materialized (
     cross join lateral (select '"gates":[[' || to_json(c.name) || ',' || to_json(c.key) || ',1]]' as alone offset 0) a
     cross join lateral (
         select array_agg(w.job_id) as job_ids, count(*) as n, min(w.rank) as rank, bool_and(
-                   w.flags & (64 | 2048 | 16384) = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
+                   w.flags & (Flag.FAIR | Flag.RESUMES | Flag.KEEPS_PLACE) = 0
+                   and coalesce(w.run_at, 0) <= (select relet.now_us())
                    and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
                    and coalesce((select strpos(j.options, a.alone) from relet.job j where j.id = w.job_id), 0) > 0) as plain
         from (select w.job_id, w.rank, w.flags, w.run_at, w.queue from relet.waiting w

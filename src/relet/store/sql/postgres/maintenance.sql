@@ -11,23 +11,25 @@ with due as (
         order by s.run_at, s.job_id limit :limit for update skip locked))
     returning s.*),
 marked as materialized (
-    select d.*, d.flags | case when (select q.fair from relet.queue q where q.name = d.queue limit 1) = 1 then 64 else 0 end
+    select d.*,
+           d.flags | case when (select q.fair from relet.queue q where q.name = d.queue limit 1) = 1 then Flag.FAIR else 0 end
         as all_flags
     from due d),
 now as (
     insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
     -- A flow that resumes has already waited, so it goes to the front. So does a job that keeps its place.
-    select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048 | 16384) = 0 then 1 else -1 end,
+    select d.queue, d.rank,
+           relet.next_seq() * case when d.flags & (Flag.FLOW | Flag.RESUMES | Flag.KEEPS_PLACE) = 0 then 1 else -1 end,
            d.job_id, d.task, d.needs, d.flags, d.epoch,
            d.attempt, d.crashes, d.suspicions, d.releases, (select relet.now_us())
-    from (select * from marked where all_flags & 68 = 0 order by run_at, job_id) d
+    from (select * from marked where all_flags & (Flag.GATED | Flag.FAIR) = 0 order by run_at, job_id) d
     returning queue),
 special as (
     insert into relet.waiting (job_id, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                                edges, told, since)
     select d.job_id, d.queue, d.rank, d.task, d.needs, d.all_flags, d.epoch, d.attempt, d.crashes, d.suspicions, d.releases,
-           0, 1, d.run_at
-    from marked d where d.all_flags & 68 <> 0
+           0, Resolution.DONE, d.run_at
+    from marked d where d.all_flags & (Flag.GATED | Flag.FAIR) <> 0
     returning queue, job_id, flags)
 select n.queue, null::uuid, 0 from now n union all select g.queue, g.job_id, g.flags from special g;
 
@@ -86,9 +88,9 @@ with finished as (delete from relet.finished where job_id = any(:gone_ids)),
      steps as (delete from relet.step where job_id = any(:gone_ids)),
      flows as (delete from relet.flow where job_id = any(:gone_ids) returning undoes),
      abandoned as (
-         update relet.flow f set released = 2
+         update relet.flow f set released = Undo.ABANDONED
          where f.job_id = any(array(select undoes from flows)) and f.job_id <> all(:gone_ids)
-           and f.undo_id = any(:gone_ids) and f.released = 1
+           and f.undo_id = any(:gone_ids) and f.released = Undo.RELEASED
            and (select e.job_id from relet.finished e where e.job_id = f.undo_id and e.outcome = 'succeeded') is null),
      controls as (delete from relet.control where job_id = any(:gone_ids))
 delete from relet.job where id = any(:gone_ids);

@@ -29,7 +29,7 @@ gone as (
         select n.ctid from relet.waiting n
         where n.ctid = any(array(
                 select (select f.ctid from relet.waiting f where f.order_key = l.key order by f.order_place limit 1) from line l))
-          and n.edges = 1 and n.run_at is null and n.flags & 69 = 0
+          and n.edges = 1 and n.run_at is null and n.flags & (Flag.UNIQUE | Flag.GATED | Flag.FAIR) = 0
           and n.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
         for update skip locked))
     returning w.*),
@@ -47,7 +47,7 @@ select l.key from line l where l.key not in (select g.order_key from gone g);
 -- is not overtaken. It is not waited for either, because that transaction may need an order key that this one holds.
 -- `order_close` handles such keys.
 with head as materialized (
-    select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & 69 = 0
+    select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & (Flag.UNIQUE | Flag.GATED | Flag.FAIR) = 0
            and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1)) as plain
     from json_array_elements_text(:keys::json) k(key)
     left join lateral (
@@ -85,7 +85,7 @@ cross join lateral (
     select m.job_id from relet.member m
     where m.batch_id = p.id and exists (select 1 from relet.order_line) and not exists (
         select 1 from relet.edge e
-        cross join lateral (select 1 from relet.waiting c where c.job_id = e.child_id and c.told = 1 limit 1) c
+        cross join lateral (select 1 from relet.waiting c where c.job_id = e.child_id and c.told = Resolution.DONE limit 1) c
         where e.parent_id = p.id and e.outcome is null)) j
 cross join lateral (
     select w.job_id from relet.waiting w where w.job_id = j.job_id and coalesce(length(w.order_key), -1) >= 0 and w.epoch > 0 limit 1) w;
@@ -98,7 +98,8 @@ cross join lateral (
 now as (
     insert into relet.waiting (job_id, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                                edges, told, since, order_key, order_place)
-    select f.id, f.queue, f.rank, f.task, f.needs, :flags, 0, 0, 0, 0, 0, 1, 2, f.created_at, s.keys ->> i.n, s.first + 1 + i.n
+    select f.id, f.queue, f.rank, f.task, f.needs, :flags, 0, 0, 0, 0, 0, 1, Resolution.BEHIND_KEY, f.created_at,
+           s.keys ->> i.n, s.first + 1 + i.n
     from said s cross join fresh f cross join lateral (select (:nth_integers)[width_bucket(f.id, :sorted_ids)]::integer as n) i),
 arrived as (
     insert into relet.order_arrival (size, keys) select cardinality(:new_ids), :keys where not exists (select 1 from closed))

@@ -18,8 +18,9 @@ cross join lateral (
 cross join lateral (select j.options from relet.job j where j.id = c.id limit 1) j;
 
 -- name: share_mark
-update relet.waiting w set flags = w.flags | 64
-where w.job_id = any(:job_ids) and w.flags & 64 = 0 and exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
+update relet.waiting w set flags = w.flags | Flag.FAIR
+where w.job_id = any(:job_ids) and w.flags & Flag.FAIR = 0
+  and exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
 returning w.job_id;
 
 -- name: share_free

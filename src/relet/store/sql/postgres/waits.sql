@@ -5,7 +5,8 @@
 select e.job_id, e.key
 from relet.order_arrival a
 cross join lateral rows from (unnest(a.job_ids), json_array_elements_text(a.keys::json)) with ordinality as e(job_id, key, n)
-cross join lateral (select 1 from relet.waiting w where w.job_id = e.job_id and w.told = 2 and w.order_key is null limit 1) w
+cross join lateral (select 1 from relet.waiting w
+                    where w.job_id = e.job_id and w.told = Resolution.BEHIND_KEY and w.order_key is null limit 1) w
 where a.job_ids is not null
 order by a.cmin::text::bigint, e.n;
 
