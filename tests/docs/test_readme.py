@@ -77,6 +77,18 @@ def test_first_job_runs_on_an_empty_database(database: str, tmp_path: Path, requ
 
 
 @pytest.mark.slow
+def test_first_worker_prints_a_note_of_one_line(tmp_path: Path) -> None:
+    (tmp_path / "tasks.py").write_text(FILES["tasks.py"], "utf-8")
+
+    lines = Folder(tmp_path).python(*arguments("relet worker"), "--burst").splitlines()
+
+    (note,) = [line for line in lines if line.startswith(("  note", "   "))]  # A continued note is indented further.
+    assert "without a timeout" in note
+    assert note.endswith("greet-team")
+    assert len(note) <= 100
+
+
+@pytest.mark.slow
 def test_atomic_task_runs_in_a_new_django_project(tmp_path: Path) -> None:
     project = Project(tmp_path)
     project.python("-m", "django", "startproject", "mysite", ".")
