@@ -9,7 +9,7 @@ from relet.clock import ManualClock
 from relet.job.job import Claim
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, SettleAnswer, settle
-from relet.maintain.tasks import BATCH
+from relet.maintain.protocol import BATCH
 from relet.records import JobInfo
 from relet.runtime.clock import DAY, Rng
 from relet.store.port.page import FIRST_ID

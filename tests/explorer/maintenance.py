@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from relet.maintain.tasks import BATCH
+from relet.maintain.protocol import BATCH
 from relet.runtime.clock import Ids
 from relet.store.port.page import FIRST_ID
 from relet.store.port.store import Store

@@ -6,8 +6,8 @@ from typing import Any
 
 from relet.clock import ManualClock
 from relet.job.job import NewJob
+from relet.maintain.protocol import MaintenanceTask
 from relet.maintain.runner import MaintenanceRunner
-from relet.maintain.tasks import MaintenanceTask
 from relet.store.connections.connectivity import Connectivity
 from tests.store.beds import Bed, PostgresBed
 

@@ -12,8 +12,18 @@ from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
 from relet.job.lateness import StartLimits
 from relet.job.settlement import SettleAnswer
-from relet.maintain import admin, due_times, flows, inbox, late_jobs, notifications, schedules, tasks
+from relet.maintain import admin, due_times, flows, inbox, late_jobs, notifications, schedules
+from relet.maintain.cancels import HonourCancels
+from relet.maintain.dependencies import ProcessFanOut, ResolveDependencies
+from relet.maintain.max_backlog import EnforceMaxBacklog
 from relet.maintain.metrics import WriteMetrics
+from relet.maintain.muted_errors import ResolveMuted
+from relet.maintain.order_keys import AdvanceOrderKeys
+from relet.maintain.promote import Promote
+from relet.maintain.protocol import MaintenanceTask
+from relet.maintain.prune import Prune, PruneAccessRecords
+from relet.maintain.reclaim import Reclaim, ReclaimLocal, StoreContact
+from relet.maintain.repair import RepairWaiting
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import JobQuery
 from relet.rules.costs.budget import rule_of
@@ -41,7 +51,7 @@ LIMITED = Options(gates=(("api", "", 1),))
 class Case(NamedTuple):
     """A maintenance task, the failing items that it must report, and a way to count its remaining work."""
 
-    task: tasks.MaintenanceTask
+    task: MaintenanceTask
     items: Sequence[str]
     left: str | Callable[[], int]
     """The rows that wait for the task, as `Rig.count` takes them, or a function that counts them."""
@@ -77,14 +87,12 @@ def bury(rig: Rig, errors: Sequence[str]) -> list[bytes]:
     return job_ids
 
 
-def promote(rig: Rig) -> tasks.Promote:
-    return tasks.Promote(SECOND, rig.work)
+def promote(rig: Rig) -> Promote:
+    return Promote(SECOND, rig.work)
 
 
-def reclaim(rig: Rig) -> tasks.Reclaim:
-    return tasks.Reclaim(
-        LEASE_US, SECOND, lambda: tasks.StoreContact(DAY, False), lambda: None, rig.work, rig.emit, SystemClock()
-    )
+def reclaim(rig: Rig) -> Reclaim:
+    return Reclaim(LEASE_US, SECOND, lambda: StoreContact(DAY, False), lambda: None, rig.work, rig.emit, SystemClock())
 
 
 def claim_and_refuse_one(rig: Rig) -> tuple[Worker, bytes]:
@@ -95,7 +103,7 @@ def claim_and_refuse_one(rig: Rig) -> tuple[Worker, bytes]:
     return worker, job_ids[1]
 
 
-@scenario(tasks.Reclaim)
+@scenario(Reclaim)
 def job_of_lapsed_session(rig: Rig) -> Case:
     _, bad = claim_and_refuse_one(rig)
     rig.advance(LEASE_US)
@@ -123,7 +131,7 @@ def late_job_that_no_worker_may_take(rig: Rig) -> Case:
     return Case(task, job(job_ids[1]), "ready")
 
 
-@scenario(tasks.Reclaim)
+@scenario(Reclaim)
 def lapsed_session(rig: Rig) -> Case:
     sessions = sorted(Worker(rig.store, name).id for name in NAMES)
     rig.refuse("update", "session", "id", sessions[1])
@@ -138,16 +146,16 @@ def job_of_lapsed_remote_session(rig: Rig) -> Case:
     return Case(ReclaimWhenReachable(0, rig.clock, rig.work, rig.emit), job(bad), "running")
 
 
-@scenario(tasks.ReclaimLocal)
+@scenario(ReclaimLocal)
 def session_of_dead_process(rig: Rig) -> Case:
     sessions = [Worker(rig.store, name).id for name in NAMES]
     rig.refuse("update", "session", "id", sessions[1])
     locks = list(sessions)
-    task = tasks.ReclaimLocal(lambda: locks, list, locks.remove, {}, rig.work, rig.emit)
+    task = ReclaimLocal(lambda: locks, list, locks.remove, {}, rig.work, rig.emit)
     return Case(task, [f"session {id_text(sessions[1])}"], "session where ended_at is null")
 
 
-@scenario(tasks.Promote)
+@scenario(Promote)
 def due_job(rig: Rig) -> Case:
     rig.store.declare_limits({"api": QueueRule(5)}, "code")
     job_ids = put(rig.store, *news(3, delay_us=1), new(delay_us=1, options=LIMITED))
@@ -156,7 +164,7 @@ def due_job(rig: Rig) -> Case:
     return Case(promote(rig), job(job_ids[1]), lambda: 4 - rig.count("ready"))
 
 
-@scenario(tasks.Promote)
+@scenario(Promote)
 def queue_whose_pause_ends(rig: Rig) -> Case:
     for name in NAMES:
         rig.store.pause_queue(name, "ann", "", rig.store.now() + 1)
@@ -166,7 +174,7 @@ def queue_whose_pause_ends(rig: Rig) -> Case:
     return Case(promote(rig), ["queue b"], lambda: rig.count("queue where resume_at > 0") + rig.count("scheduled"))
 
 
-@scenario(tasks.Promote)
+@scenario(Promote)
 def job_of_closed_breaker(rig: Rig) -> Case:
     rig.store.declare_breakers({"api": BreakerRule(failures=3)}, "code")
     job_ids = put(rig.store, *news(3, delay_us=DAY))
@@ -175,7 +183,7 @@ def job_of_closed_breaker(rig: Rig) -> Case:
     return Case(promote(rig), job(job_ids[1]), "scheduled where breaker is not null")
 
 
-@scenario(tasks.Promote)
+@scenario(Promote)
 def limit_whose_pause_ends(rig: Rig) -> Case:
     rig.store.declare_limits({"api": QueueRule(5)}, "code")
     for key in NAMES:
@@ -186,7 +194,7 @@ def limit_whose_pause_ends(rig: Rig) -> Case:
     return Case(promote(rig), ["limit api b"], "waiting")
 
 
-@scenario(tasks.HonourCancels)
+@scenario(HonourCancels)
 def cancelled_job(rig: Rig) -> Case:
     job_ids = put(rig.store, *news(3))
     worker = Worker(rig.store)
@@ -195,10 +203,10 @@ def cancelled_job(rig: Rig) -> Case:
     for claim in claims:
         worker.fail(claim)
     rig.refuse("insert", "finished", "job_id", job_ids[1])
-    return Case(tasks.HonourCancels(), job(job_ids[1]), "scheduled")
+    return Case(HonourCancels(), job(job_ids[1]), "scheduled")
 
 
-@scenario(tasks.ResolveDependencies)
+@scenario(ResolveDependencies)
 def child_of_finished_parent(rig: Rig) -> Case:
     parent = put_new(rig.store)
     worker = Worker(rig.store)
@@ -206,23 +214,23 @@ def child_of_finished_parent(rig: Rig) -> Case:
     children = news(3, after=(After(parent),))
     rig.enqueue_untied(*children, new(options=Options(order="a")))
     rig.refuse("insert", "ready", "job_id", children[1].id)
-    return Case(tasks.ResolveDependencies(), job(children[1].id), "waiting")
+    return Case(ResolveDependencies(), job(children[1].id), "waiting")
 
 
-@scenario(tasks.ResolveDependencies)
+@scenario(ResolveDependencies)
 def new_order_key(rig: Rig) -> Case:
     jobs = [new(options=Options(order=key)) for key in NAMES]
     rig.enqueue_untied(*jobs)
     rig.refuse("insert", "ready", "job_id", jobs[1].id)
-    return Case(tasks.ResolveDependencies(), ["order key b"], "waiting")
+    return Case(ResolveDependencies(), ["order key b"], "waiting")
 
 
-@scenario(tasks.ResolveDependencies)
+@scenario(ResolveDependencies)
 def damaged_new_order_key(rig: Rig) -> Case:
     for key in NAMES:
         rig.enqueue_untied(new(options=Options(order=key)))
     rig.damage("order_arrival", "keys", "keys = '[\"b\"]'")
-    return Case(tasks.ResolveDependencies(), [f"order key {DAMAGED}"], "waiting")
+    return Case(ResolveDependencies(), [f"order key {DAMAGED}"], "waiting")
 
 
 def leave_slots_behind(rig: Rig) -> bytes:
@@ -237,14 +245,14 @@ def leave_slots_behind(rig: Rig) -> bytes:
     return job_ids[1]
 
 
-@scenario(tasks.ResolveDependencies)
+@scenario(ResolveDependencies)
 def slot_to_free(rig: Rig) -> Case:
     bad = leave_slots_behind(rig)
     rig.bed.rows("update relet.slot set epoch = -1")
-    return Case(tasks.ResolveDependencies(), job(bad), "slot")
+    return Case(ResolveDependencies(), job(bad), "slot")
 
 
-@scenario(tasks.ProcessFanOut)
+@scenario(ProcessFanOut)
 def child_in_fan_out(rig: Rig) -> Case:
     parents = news(2)
     children = [new("child", after=(After(parent.id),)) for parent in parents for _ in range(MAX_CHILDREN_NOTIFIED + 3)]
@@ -253,85 +261,85 @@ def child_in_fan_out(rig: Rig) -> Case:
     worker = Worker(rig.store)
     for claim in worker.claim():
         worker.end(claim)
-    return Case(tasks.ProcessFanOut(), job(children[MAX_CHILDREN_NOTIFIED + 1].id), "waiting")
+    return Case(ProcessFanOut(), job(children[MAX_CHILDREN_NOTIFIED + 1].id), "waiting")
 
 
-@scenario(tasks.RepairWaiting)
+@scenario(RepairWaiting)
 def job_that_waits_for_nothing(rig: Rig) -> Case:
     children = news(3, after=(After(put_new(rig.store)),))
     put(rig.store, *children)
     rig.bed.rows("delete from relet.edge")
     rig.refuse("insert", "ready", "job_id", children[1].id)
-    return Case(tasks.RepairWaiting(rig.work, rig.emit), job(children[1].id), "waiting")
+    return Case(RepairWaiting(rig.work, rig.emit), job(children[1].id), "waiting")
 
 
-@scenario(tasks.RepairWaiting)
+@scenario(RepairWaiting)
 def lost_slot(rig: Rig) -> Case:
-    return Case(tasks.RepairWaiting(rig.work, rig.emit), job(leave_slots_behind(rig)), "slot")
+    return Case(RepairWaiting(rig.work, rig.emit), job(leave_slots_behind(rig)), "slot")
 
 
-@scenario(tasks.RepairWaiting)
+@scenario(RepairWaiting)
 def miscounted_batch(rig: Rig) -> Case:
     batches = [NewBatch(batch_id, "") for batch_id in IDS.jobs(3)]
     rig.store.enqueue([new(options=Options(batch=batch.id.hex())) for batch in batches], batches)
     rig.bed.rows("update relet.batch set open = 7")
     rig.refuse("update", "batch", "id", batches[1].id)
-    return Case(tasks.RepairWaiting(rig.work, rig.emit), [f"batch {id_text(batches[1].id)}"], "batch where open = 7")
+    return Case(RepairWaiting(rig.work, rig.emit), [f"batch {id_text(batches[1].id)}"], "batch where open = 7")
 
 
-@scenario(tasks.AdvanceOrderKeys)
+@scenario(AdvanceOrderKeys)
 def order_key_with_deleted_first_job(rig: Rig) -> Case:
     put(rig.store, *(new("head", options=Options(order=key)) for key in NAMES))
     behind = put(rig.store, *(new(options=Options(order=key)) for key in NAMES))
     rig.bed.rows("delete from relet.ready")
     rig.bed.rows("delete from relet.job where task = 'head'")
     rig.refuse("insert", "ready", "job_id", behind[1])
-    return Case(tasks.AdvanceOrderKeys(), ["order key b"], "waiting")
+    return Case(AdvanceOrderKeys(), ["order key b"], "waiting")
 
 
-@scenario(tasks.ResolveMuted)
+@scenario(ResolveMuted)
 def muted_dead_letter(rig: Rig) -> Case:
     bury(rig, ["broken"])
     rig.store.mute(cause_key("t", "broken"), "ann", "")
     job_ids = bury(rig, ["broken"] * 3)
     rig.refuse("update", "dead", "job_id", job_ids[1])
-    return Case(tasks.ResolveMuted(), job(job_ids[1]), "dead where resolved = 0")
+    return Case(ResolveMuted(), job(job_ids[1]), "dead where resolved = 0")
 
 
-@scenario(tasks.Prune)
+@scenario(Prune)
 def old_job(rig: Rig) -> Case:
     job_ids = finish(rig, 3)
     Worker(rig.store).leave()
     rig.refuse("delete", "job", "id", job_ids[1])
     rig.advance(10 * DAY)
-    return Case(tasks.Prune(DAY, DAY), job(job_ids[1]), lambda: rig.count("job") + rig.count("session"))
+    return Case(Prune(DAY, DAY), job(job_ids[1]), lambda: rig.count("job") + rig.count("session"))
 
 
-@scenario(tasks.Prune)
+@scenario(Prune)
 def old_session(rig: Rig) -> Case:
     finish(rig, 3)
     worker = Worker(rig.store)
     worker.leave()
     rig.refuse("delete", "session", "id", worker.id)
     rig.advance(10 * DAY)
-    return Case(tasks.Prune(DAY, DAY), ["old sessions"], lambda: rig.count("job") + rig.count("session"))
+    return Case(Prune(DAY, DAY), ["old sessions"], lambda: rig.count("job") + rig.count("session"))
 
 
-@scenario(tasks.PruneAccessRecords)
+@scenario(PruneAccessRecords)
 def old_audit_entry(rig: Rig) -> Case:
     entry = bytes(15) + b"\1"
     rig.store.begin_audit(entry, "ann", "admin", "api", "x", "y", "{}", "")
     rig.store.begin_once("ann", "key", "request", entry)
     rig.refuse("delete", "audit", "id", entry)
     rig.advance(30 * DAY)
-    return Case(tasks.PruneAccessRecords(DAY), ["old audit entries"], lambda: rig.count("audit") + rig.count("once"))
+    return Case(PruneAccessRecords(DAY), ["old audit entries"], lambda: rig.count("audit") + rig.count("once"))
 
 
-@scenario(tasks.EnforceMaxBacklog)
+@scenario(EnforceMaxBacklog)
 def full_queue(rig: Rig) -> Case:
     put(rig.store, *(new(queue=name) for name in NAMES))
     rig.refuse("insert", "queue", "name", "b")
-    return Case(tasks.EnforceMaxBacklog(1, rig.emit), ["queue b"], lambda: 3 - rig.count("queue where closed_at > 0"))
+    return Case(EnforceMaxBacklog(1, rig.emit), ["queue b"], lambda: 3 - rig.count("queue where closed_at > 0"))
 
 
 def declare_due_schedules(rig: Rig) -> schedules.FireSchedules:

@@ -6,8 +6,9 @@ import pytest
 
 from relet import App, Flow, Limit
 from relet.clock import DAY, HOUR, MINUTE, Ids
-from relet.maintain import admin, flows, schedules, tasks
-from relet.maintain.tasks import MaintenanceTask
+from relet.maintain import admin, dependencies, flows, promote, prune, schedules
+from relet.maintain.protocol import MaintenanceTask
+from relet.maintain.prune import Prune, PruneAccessRecords
 from relet.testing import Harness
 from tests.maintain.rig import Rig
 from tests.operations.shop import charges, make_shop, states
@@ -19,9 +20,10 @@ pytestmark = pytest.mark.usefixtures("t")
 
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (admin, flows, tasks, schedules, tasks):
+    for module in (admin, dependencies, flows, promote, prune, schedules):
         monkeypatch.setattr(module, "BATCH", 2)
-    monkeypatch.setattr(tasks, "MAX_BATCHES", 2)
+    for module in (dependencies, promote):
+        monkeypatch.setattr(module, "MAX_BATCHES", 2)
 
 
 @pytest.fixture
@@ -46,7 +48,7 @@ def test_all_expired_jobs_are_pruned(app: App, t: Harness, rig: Rig):
     t.advance("2h")
     charges(app, "recent")
     t.run_until_idle()
-    catch_up(rig, tasks.Prune(HOUR, HOUR))
+    catch_up(rig, Prune(HOUR, HOUR))
     assert (states(app, "old"), states(app, "recent")) == ([], ["succeeded"])
 
 
@@ -59,7 +61,7 @@ def test_unused_limit_keys_are_pruned_although_no_job_has_expired(app: App, t: H
     t.run_until_idle()
     t.advance("2h")
     assert rig.count("gate") == 7
-    catch_up(rig, tasks.Prune(DAY, DAY))
+    catch_up(rig, Prune(DAY, DAY))
     assert (rig.count("gate"), rig.count("job")) == (0, 7)
 
 
@@ -79,7 +81,7 @@ def test_all_expired_audit_entries_are_pruned(app: App, t: Harness, rig: Rig):
     t.advance("2d")
     app.queues["a"].resume()
     assert len(app.audit()) == 6
-    catch_up(rig, tasks.PruneAccessRecords(DAY))
+    catch_up(rig, PruneAccessRecords(DAY))
     assert [entry.act for entry in app.audit()] == ["queues.resume"]
 
 

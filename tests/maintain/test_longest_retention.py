@@ -6,7 +6,7 @@ from relet import App
 from relet.clock import DAY, HOUR, MINUTE
 from relet.errors import NotFound, Refused
 from relet.maintain import admin, flows, notifications
-from relet.maintain.tasks import Prune, PruneAccessRecords
+from relet.maintain.prune import Prune, PruneAccessRecords
 from relet.rules.retention import Retention, WorkerRetention, in_force
 from relet.runtime.clock import id_at
 from relet.store.port.values import SessionInfo

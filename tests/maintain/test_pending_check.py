@@ -16,8 +16,8 @@ from relet.maintain.pending_check import (
     WATCHERS,
     PendingCheck,
 )
+from relet.maintain.prune import Prune
 from relet.maintain.runner import MaintenanceRunner
-from relet.maintain.tasks import Prune
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity

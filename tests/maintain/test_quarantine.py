@@ -4,12 +4,14 @@ from contextvars import copy_context
 
 import pytest
 
+import relet.maintain.dependencies
+import relet.maintain.promote
 from relet.clock import HOUR, MINUTE, SECOND, ManualClock
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreError, StoreFull, StoreUnavailable
 from relet.formats.ids import id_text
 from relet.job.job import After, Options
-from relet.maintain import tasks
 from relet.maintain.admin import AdvanceBulk
+from relet.maintain.dependencies import ResolveDependencies
 from relet.maintain.runner import MAX_TASK_RETRY_US
 from relet.operations.bulk_steps import STEP_SIZE, step_any
 from relet.rules.limits.limits import QueueRule
@@ -29,7 +31,8 @@ MANY = 3 * BATCH + 1
 
 @pytest.fixture
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasks, "BATCH", BATCH)
+    for module in (relet.maintain.promote, relet.maintain.dependencies):
+        monkeypatch.setattr(module, "BATCH", BATCH)
 
 
 @pytest.mark.slow
@@ -43,7 +46,7 @@ def test_many_broken_jobs_do_not_keep_later_jobs_from_becoming_ready(rig: Rig, w
     rig.enqueue_untied(*news(MANY, queue="bad", **options), *news(MANY, **options))
     rig.refuse("insert", "ready", "queue", "bad")
     rig.advance(SECOND)
-    task = promote(rig) if waiting_for == "time" else tasks.ResolveDependencies()
+    task = promote(rig) if waiting_for == "time" else ResolveDependencies()
 
     rig.run_until_idle(task)
     assert (rig.count("ready"), len(rig.failed_items())) == (MANY, REPORTS_PER_MINUTE)
@@ -122,7 +125,7 @@ class Failing:
 @pytest.mark.parametrize("rig", ["sqlite"], indirect=True)
 def test_backoff_of_a_failing_maintenance_task_is_not_reset_by_other_tasks(rig: Rig):
     failing = Failing()
-    healthy = tasks.ResolveDependencies()
+    healthy = ResolveDependencies()
     runner = rig.runner(failing, healthy)
     delays: list[int | None] = []
     for _ in range(6):
@@ -269,7 +272,7 @@ def test_corrupt_row_of_one_order_key_does_not_block_other_keys(rig: Rig):
 
     put(rig.store, new(options=Options(order="z")))
 
-    rig.run_until_idle(tasks.ResolveDependencies())
+    rig.run_until_idle(ResolveDependencies())
     assert (rig.count("job"), rig.count("ready")) == (2, 1)
 
 

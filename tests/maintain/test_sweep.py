@@ -1,7 +1,7 @@
 """Test the sweep, with which a burst worker runs all maintenance once before it exits."""
 
 from relet.errors import StoreUnavailable
-from relet.maintain.tasks import Reclaim
+from relet.maintain.reclaim import Reclaim
 from relet.runtime.clock import HOUR, SECOND
 from relet.store.port.store import Store
 from tests.maintain.rig import Rig

@@ -12,8 +12,12 @@ from relet.job.job import NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
+from relet.maintain.max_backlog import EnforceMaxBacklog
+from relet.maintain.promote import Promote
+from relet.maintain.protocol import MaintenanceTask
+from relet.maintain.prune import Prune
+from relet.maintain.reclaim import Reclaim, ReclaimLocal, StoreContact
 from relet.maintain.schedules import FireSchedules
-from relet.maintain.tasks import EnforceMaxBacklog, MaintenanceTask, Promote, Prune, Reclaim, ReclaimLocal, StoreContact
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import MS, SECOND, Ids, ManualClock

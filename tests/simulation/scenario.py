@@ -15,8 +15,10 @@ from msgspec.structs import replace
 from relet.clock import MS, SECOND, Ids
 from relet.errors import NotFound, StoreUnavailable
 from relet.job.job import NewJob, Options
+from relet.maintain.dependencies import ResolveDependencies
+from relet.maintain.protocol import MaintenanceTask
+from relet.maintain.repair import RepairWaiting
 from relet.maintain.schedules import FireSchedules
-from relet.maintain.tasks import MaintenanceTask, RepairWaiting, ResolveDependencies
 from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.runtime.events import silent
 from relet.store.port.store import Store

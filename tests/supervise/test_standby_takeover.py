@@ -21,9 +21,9 @@ pytestmark = pytest.mark.slow
 TASKS = """\
 import os, time
 from relet import App
-from relet.maintain import tasks as maintenance
+from relet.maintain import reclaim
 app = App()
-maintenance.EXIT_CAUSE_WAIT_US *= 10_000  # Wait for the cause of a death, however late the supervisor reports it.
+reclaim.EXIT_CAUSE_WAIT_US *= 10_000  # Wait for the cause of a death, however late the supervisor reports it.
 
 @app.task
 def nap(seconds: float, hold: str = "") -> int:

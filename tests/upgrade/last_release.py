@@ -33,6 +33,8 @@ def main(options: list[str]) -> int:
         # The common fixtures use private names, and one rename would otherwise stop all tests.
         shutil.copy(ROOT / "tests/conftest.py", release / "tests")
         shutil.copytree(ROOT / "tests/support", release / "tests/support", dirs_exist_ok=True)
+        for path in LISTS["replaced"]:
+            shutil.copy(ROOT / "tests" / path, release / "tests" / path)
         ignored = [f"--ignore=tests/{path}" for path in LISTS["internal"]]
         command = [sys.executable, "-m", "pytest", "-plast_release", "-m", "not release and not system", *ignored]
         return subprocess.run([*command, *options], cwd=release, check=False).returncode

@@ -5,7 +5,7 @@ It covers paused and throttled customers, bulk actions, grouping dead letters by
 
 from __future__ import annotations
 
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, MAX_TRANSACTION_US
+from relet.maintain.protocol import BATCH, BATCH_PAUSE_US, MAX_TRANSACTION_US
 from relet.runtime.clock import DAY, SECOND, Ids
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store

@@ -5,7 +5,7 @@ Workers do this periodically in the background.
 
 from __future__ import annotations
 
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US
+from relet.maintain.protocol import BATCH, BATCH_PAUSE_US
 from relet.runtime.clock import HOUR, SECOND
 from relet.store.port.store import Store
 

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from functools import partial
 
 from relet.maintain.pending_check import BUSY_WITH_FLOWS_US
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.maintain.protocol import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import HOUR, MS, SECOND
 from relet.store.port.flows import EventHorizon
 from relet.store.port.pending_work import PendingWork

@@ -7,7 +7,7 @@ import msgspec
 from relet.errors import Contended
 from relet.formats.ids import id_text
 from relet.maintain.pending_check import BUSY_US
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.maintain.protocol import BATCH, BATCH_PAUSE_US, NotifyWork
 from relet.runtime.events import Emitter
 from relet.store.db.call_timer import brief_lock_waits
 from relet.store.port.inbox import InboxJobBuilder

@@ -12,7 +12,7 @@ from relet.job.job import Claim, Flag, Options
 from relet.job.lateness import LATE_BATCH, LATE_ENDS, StartLimits
 from relet.job.outcome import Outcome
 from relet.job.settlement import Settle
-from relet.maintain.tasks import BATCH_PAUSE_US, NotifyWork
+from relet.maintain.protocol import BATCH_PAUSE_US, NotifyWork
 from relet.runtime.clock import FAR_PAST, HOUR, MS, SECOND, Clock
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store

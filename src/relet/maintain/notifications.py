@@ -11,7 +11,7 @@ from functools import partial
 import msgspec
 
 from relet.formats.moment import time_text
-from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES
+from relet.maintain.protocol import BATCH_PAUSE_US, MAX_BATCHES
 from relet.rules.costs.costs import decimal_of, money_text
 from relet.rules.limits.limits import QueueRule
 from relet.rules.webhooks.webhook import LIMIT, MAX_CONCURRENT_DELIVERIES

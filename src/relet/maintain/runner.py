@@ -11,8 +11,10 @@ from typing import NamedTuple
 from relet.errors import StoreError
 from relet.formats.textsafe import describe, stack_of
 from relet.maintain.pending_check import PendingCheck
+from relet.maintain.promote import Promote
+from relet.maintain.protocol import BATCH_PAUSE_US, MaintenanceTask
+from relet.maintain.reclaim import EXIT_CAUSE_WAIT_US, Reclaim, ReclaimLocal
 from relet.maintain.schedules import FireSchedules
-from relet.maintain.tasks import BATCH_PAUSE_US, EXIT_CAUSE_WAIT_US, MaintenanceTask, Promote, Reclaim, ReclaimLocal
 from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.runtime.threads import Thread

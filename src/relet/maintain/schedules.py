@@ -14,7 +14,7 @@ import msgspec
 from relet.formats.moment import from_at
 from relet.job.stored_texts import QUEUE_CLOSED
 from relet.maintain.pending_check import SOON_US
-from relet.maintain.tasks import BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
+from relet.maintain.protocol import BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
 from relet.runtime.clock import SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.isolation import Selection

@@ -5,7 +5,7 @@ from threading import Event
 
 import pytest
 
-from relet.maintain.tasks import Prune
+from relet.maintain.prune import Prune
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the store fixtures
 from tests.web.remote.test_turns import Site

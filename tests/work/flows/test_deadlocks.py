@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 
 from relet import App, Flow
-from relet.maintain.tasks import RepairWaiting
+from relet.maintain.repair import RepairWaiting
 from relet.testing import Harness
 from tests.store.beds import Bed
 

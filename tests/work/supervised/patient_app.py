@@ -1,11 +1,11 @@
 """The test app for supervised workers, with two of their short waits made too long to run out during a test."""
 
-from relet.maintain import tasks as maintenance
+from relet.maintain import reclaim
 from relet.runtime.clock import HOUR
 from relet.work.supervised import client
 from tests.work.tasks import app
 
 __all__ = ["app"]
 
-maintenance.EXIT_CAUSE_WAIT_US = HOUR
+reclaim.EXIT_CAUSE_WAIT_US = HOUR
 client.FORCE_EXIT_DELAY_US = HOUR

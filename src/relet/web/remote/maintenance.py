@@ -20,8 +20,9 @@ from relet.errors import StoreError
 from relet.maintain.inbox import ProcessInbox
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.pending_check import PendingCheck
+from relet.maintain.protocol import NotifyWork
+from relet.maintain.reclaim import report_reclaimed
 from relet.maintain.runner import MaintenanceRunner
-from relet.maintain.tasks import NotifyWork, report_reclaimed
 from relet.rules.retention import Retention
 from relet.runtime.clock import DAY, MS, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter
