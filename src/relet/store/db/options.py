@@ -1,4 +1,4 @@
-"""Decode and adjust the stored options of a job."""
+"""Edit the stored options of a job. Every edit goes through `with_changes`."""
 
 from __future__ import annotations
 
@@ -6,23 +6,35 @@ from collections.abc import Mapping
 from typing import Any
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from relet.job.job import Options, TimeLimits, decode_options, encode_options, options_of
+from relet.job.job import Options, TimeLimits, decode_options, options_of
+
+_DEFAULTS = asdict(Options())
 
 
 def with_changes(text: str | None, changes: Mapping[str, Any]) -> str | None:
-    """Return a job's options JSON with new values for some fields. The value None removes a field.
+    """Return a job's options JSON with new values for some fields. None or the default value removes a field.
 
-    Fields from a newer version of Relet are preserved. Unreadable JSON is returned unchanged.
+    Fields from a newer version of Relet are preserved, which decoding to `Options` would drop. Unreadable JSON is
+    returned unchanged, so that the worker that runs the job reports it.
     """
     try:
         decode_options(text)
-        fields = msgspec.json.decode(text or "{}", type=dict[str, Any]) | dict(changes)
+        fields = msgspec.json.decode(text or "{}", type=dict[str, Any])
     except msgspec.MsgspecError:
         return text
-    kept = {name: value for name, value in fields.items() if value is not None}
-    return msgspec.json.encode(kept).decode() if kept else None
+    for name, value in changes.items():
+        if value is None or value == _DEFAULTS[name]:
+            fields.pop(name, None)
+        else:
+            fields[name] = value
+    return msgspec.json.encode(fields).decode() if fields else None
+
+
+def changes_between(old: Options, new: Options) -> dict[str, Any]:
+    """Return the fields of `new` that differ from those of `old`."""
+    return {name: value for name, value in asdict(new).items() if value != getattr(old, name)}
 
 
 def with_false_start(text: str | None) -> str | None:
@@ -41,10 +53,8 @@ def without_time_limits(text: str | None, us: int) -> str | None:
     The task may also have a default expiry or deadline, which only workers know. `us` is saved in the options, so that
     they can apply the same rule.
     """
-    options = options_of(text)
-    if text is not None and options == Options():
-        return text
-    options = replace(options, lifted_us=max(us, options.lifted_us or 0))
+    stored = options_of(text)
+    options = replace(stored, lifted_us=max(us, stored.lifted_us or 0))
     # Current workers ignore an expiry or deadline within `lifted_us`, but older versions of Relet would enforce it.
     # Move such values to the `original_*` fields, which older workers do not read.
     if options.bound(options.expires_us, None) is None:
@@ -53,7 +63,7 @@ def without_time_limits(text: str | None, us: int) -> str | None:
     if options.bound(options.deadline_us, None) is None:
         deadline_us = options.original_deadline_us or options.deadline_us
         options = replace(options, deadline_us=None, original_deadline_us=deadline_us)
-    return encode_options(options)
+    return with_changes(text, changes_between(stored, options))
 
 
 def with_time_limits(text: str | None, limits: TimeLimits) -> str | None:
@@ -67,4 +77,4 @@ def with_time_limits(text: str | None, limits: TimeLimits) -> str | None:
         return text
     expires_us = limits.expires_us if options.expires_us is None else options.expires_us
     deadline_us = limits.deadline_us if options.deadline_us is None else options.deadline_us
-    return encode_options(replace(options, expires_us=expires_us, deadline_us=deadline_us, lifted_us=limits.lifted_us))
+    return with_changes(text, {"expires_us": expires_us, "deadline_us": deadline_us, "lifted_us": limits.lifted_us})

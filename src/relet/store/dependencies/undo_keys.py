@@ -18,11 +18,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from msgspec.structs import replace
-
-from relet.job.job import Flag, encode_options, options_of
+from relet.job.job import Flag, options_of
 from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.db_connection import SqlScript, SqlStep
+from relet.store.db.options import with_changes
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]
@@ -52,10 +51,8 @@ def inherit_keys(flow_ids: Iterable[bytes], *, joins_last: bool = True) -> SqlSc
         undo = {"job_id": undo_id}
         if not (flags and (yield SqlStep("undo_add_flags", [undo | {"flags": int(flags)}], fetch=True))):
             continue
-        options = replace(
-            options_of(undo_options), unique=flow.unique, order=flow.order, order_continues=flow.order_continues
-        )
-        yield SqlStep("retry_options", [undo | {"options": encode_options(options)}])
+        keys = {"unique": flow.unique, "order": flow.order, "order_continues": flow.order_continues}
+        yield SqlStep("retry_options", [undo | {"options": with_changes(undo_options, keys)}])
         if flow.unique is not None:
             yield SqlStep("undo_take_key", [undo | {"task": task + UNDO_SUFFIX, "key": flow.unique}])
         if is_head:

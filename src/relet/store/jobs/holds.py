@@ -12,16 +12,15 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import starmap
 
-from msgspec.structs import replace
-
 from relet.formats.textsafe import storable
-from relet.job.job import Claim, encode_options, options_of
+from relet.job.job import Claim, options_of
 from relet.job.state import State
 from relet.rules.limits.customer import PARKED_US, CustomerHold, apply_holds, hold_name
 from relet.rules.limits.limits import parse_rates
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in, run_script
+from relet.store.db.options import with_changes
 from relet.store.dependencies.consequences import consequences
 from relet.store.jobs.reorder import job_params, lock_pending_jobs, postpone
 from relet.store.port.admin import CustomerJob, CustomerUsage
@@ -115,9 +114,8 @@ def _admit_by_rate(tx: Tx, hold: CustomerHold, now: int, selection: Selection) -
     if not job_ids or not tx.run("hold_advance", **params):
         return []
     for job_id, text in tx.each("job_options", [{"job_id": job_id} for job_id in job_ids]):
-        options = options_of(text)
-        options = replace(options, admitted=(*options.admitted, hold.ticket))
-        tx.run("retry_options", job_id=job_id, options=encode_options(options))
+        admitted = (*options_of(text).admitted, hold.ticket)
+        tx.run("retry_options", job_id=job_id, options=with_changes(text, {"admitted": admitted}))
     return job_ids
 
 
