@@ -18,6 +18,7 @@ from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.open import local_connection
 from relet.store.cluster.peers import fetch_statuses
 from relet.store.cluster.replica import INBOX_GUARD, Replica, connect
+from relet.store.db.floor import refuse_old_workers
 from relet.store.db.statements import for_sqlite
 from relet.store.db.tables import Report, SchemaStep, check, pending
 from relet.store.sqlite.migrate import split_statements, version
@@ -32,13 +33,17 @@ def schema_version(cluster: Cluster) -> tuple[int, int]:
 def migrate(cluster: Cluster, report: Report | None = None) -> int:
     """Apply the pending migration steps on all nodes, and return how many were applied.
 
-    Raises Refused if a node runs a version of Relet that could not write to the new schema.
+    Raises Refused if a node runs a version of Relet that could not write to the new schema, and SchemaMismatch if
+    a live worker does.
     """
-    missing = pending("sqlite", schema_version(cluster)[0])
+    present, floor = schema_version(cluster)
+    missing = pending("sqlite", present)
     done = 0
     if missing:
         _refuse_old_nodes(cluster, missing)
     with local_connection(cluster) as db:
+        with db.read() as tx:
+            refuse_old_workers(tx, floor, missing)
         for step in missing:
             if db.repeat(partial(run_step, db, step)):
                 done += 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from relet.errors import Contended
 from relet.runtime.clock import SECOND, SystemClock, jitter, pause
+from relet.store.db.floor import refuse_old_workers
 from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_postgres
 from relet.store.db.tables import VERSION_TABLE, Inventory, Report, check, checked_version, pending
@@ -61,7 +62,7 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
     """Run the pending migration steps, each in its own transaction, and return their number.
 
     If two processes migrate at once, each step runs only once. Raises Contended if a lock could not be acquired within
-    two minutes. Completed steps stay applied.
+    two minutes, and SchemaMismatch if a live worker is too old for the steps. Completed steps stay applied.
     """
     clock = SystemClock()
     rng = jitter()
@@ -105,6 +106,7 @@ def _run_next_step(db: PostgresDbConnection, report: Report | None) -> bool:
         if not missing:
             check("postgres", present, floor, db.url)
             return False
+        refuse_old_workers(tx, floor, missing)
         step = missing[0]
         _create_schema(connection, schema)
         for text in (_TABLE, step.text):

@@ -15,6 +15,7 @@ import apsw
 from relet.runtime.clock import SystemClock
 from relet.runtime.forksafe import ProcessLock
 from relet.store.db.db_connection import Row
+from relet.store.db.floor import refuse_old_workers
 from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_sqlite
 from relet.store.db.tables import (
@@ -77,7 +78,10 @@ def _read_inventory(execute: Callable[[str], list[Row]]) -> Inventory:
 
 
 def migrate(db: SqliteDbConnection, report: Report | None = None) -> int:
-    """Run the pending migration steps and return their number. The write lock ensures that each step runs only once."""
+    """Run the pending migration steps and return their number. The write lock ensures that each step runs only once.
+
+    Raises SchemaMismatch if the schema is too new, or if a live worker is too old for the steps.
+    """
     with db.read():
         present, floor = intact_version(db.driver.execute, db.url)
     if present >= newest("sqlite"):
@@ -86,7 +90,10 @@ def migrate(db: SqliteDbConnection, report: Report | None = None) -> int:
     done = 0
     with db.write() as tx:
         db.driver.execute(_TABLE)
-        for step in pending("sqlite", version(db.driver)[0]):
+        present, floor = version(db.driver)
+        missing = pending("sqlite", present)
+        refuse_old_workers(tx, floor, missing)
+        for step in missing:
             for statement in split_statements(for_sqlite(step.text)):
                 db.driver.execute(statement)
             db.driver.execute(

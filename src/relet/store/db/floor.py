@@ -1,0 +1,43 @@
+"""Refuse a migration that would raise the schema's floor above what a live worker supports.
+
+A process checks the floor only when it opens the store, so such a worker would go on writing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from relet.errors import SchemaMismatch
+from relet.store.db.db_connection import Tx
+from relet.store.db.tables import SchemaStep
+
+OLDEST_RELEASED_SCHEMA = 11
+SCHEMA_BY_RELEASE = {"0.2.0": 33, "0.3.0": 38, "0.4.0": 43, "0.5.0": 47, "0.6.0": 49, "0.7.0": 53}
+"""The newest schema that each version of Relet supports. Any other version counts as the oldest release."""
+
+_MAX_WORKERS_SHOWN = 3
+
+
+def refuse_old_workers(tx: Tx, floor: int, steps: Sequence[SchemaStep]) -> None:
+    """Raise SchemaMismatch if a live worker could not work with the store after these steps.
+
+    `floor` is the store's present floor, or 0 if the store has not been created.
+    """
+    new_floor = max((step.floor for step in steps), default=0)
+    if not floor or new_floor <= max(floor, OLDEST_RELEASED_SCHEMA):
+        return
+    too_old = [
+        f"{worker} (Relet {release})"
+        for worker, release in tx.all("session_live_versions")
+        if SCHEMA_BY_RELEASE.get(release, OLDEST_RELEASED_SCHEMA) < new_floor
+    ]
+    if not too_old:
+        return
+    listed = ", ".join(too_old[:_MAX_WORKERS_SHOWN])
+    if len(too_old) > _MAX_WORKERS_SHOWN:
+        listed += f" and {len(too_old) - _MAX_WORKERS_SHOWN} more"
+    raise SchemaMismatch(
+        f"After this migration, only code that supports schema version {new_floor} may write to the store, but older "
+        f"workers are still running: {listed}. The migration was stopped, and they keep working. Stop them and every "
+        "other process of their version, and then run: relet migrate"
+    )

@@ -1,0 +1,110 @@
+"""A migration does not raise the schema's floor above what a live worker supports. No real step does so yet."""
+
+import re
+from contextlib import closing
+
+import pytest
+
+from relet.errors import SchemaMismatch
+from relet.store.db import tables
+from relet.store.db.floor import OLDEST_RELEASED_SCHEMA, SCHEMA_BY_RELEASE, refuse_old_workers
+from relet.store.open import open_store
+from relet.store.port.values import SessionInfo
+from relet.store.schema import bring_up_to_date, read_schema_state
+from tests.store.helpers import IDS, LEASE_US
+from tests.store.simulated_cluster import ClusterBed
+from tests.upgrade.sources import RELEASES, sources_of
+
+NEWEST = tables.newest("sqlite")
+
+
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
+def url(request, tmp_path):
+    if request.param == "postgres":
+        return request.getfixturevalue("new_migrated_pg_url")
+    return f"sqlite:///{tmp_path}/jobs.db"
+
+
+@pytest.fixture
+def store(url):
+    with closing(open_store(url)) as opened:
+        yield opened
+
+
+def invent_steps(monkeypatch, floor):
+    """Add a harmless step, and then one that sets this floor."""
+    invented = tuple(
+        tables.SchemaStep(NEWEST + n, "invented", f"create table relet.new_{n} (n integer);") for n in (1, 2)
+    )
+    real_steps = tables.steps
+    monkeypatch.setattr(tables, "steps", lambda engine: real_steps(engine) + invented)
+    monkeypatch.setattr(tables, "table_names", tables.table_names.__wrapped__)  # Its cache must not keep these tables.
+    monkeypatch.setitem(tables.FLOORS, NEWEST + 1, tables.FLOORS[NEWEST])
+    monkeypatch.setitem(tables.FLOORS, NEWEST + 2, floor)
+    return invented
+
+
+def start_worker(store, name, release):
+    info = SessionInfo(IDS.session(), name, "host", 1, (), (), (), slots=1, version=release)
+    store.open_session(info, LEASE_US)
+    return info.id
+
+
+def test_migration_is_refused_until_the_older_worker_has_stopped(url, store, monkeypatch):
+    old = start_worker(store, "old", "0.6.0")
+    start_worker(store, "recent", "0.7.0")
+    invent_steps(monkeypatch, floor=53)
+
+    with pytest.raises(SchemaMismatch, match=r"still running: old \(Relet 0\.6\.0\)\. "):
+        bring_up_to_date(url)
+    assert read_schema_state(url).version == NEWEST
+
+    store.end_session(old, "stopped")
+    assert bring_up_to_date(url) == 2
+    assert read_schema_state(url).floor == 53
+
+
+def test_step_that_keeps_the_floor_runs_beside_any_worker(url, store, monkeypatch):
+    start_worker(store, "oldest", "0.1.0")
+    invent_steps(monkeypatch, floor=tables.FLOORS[NEWEST])
+
+    assert bring_up_to_date(url) == 2
+
+
+def test_opening_a_sqlite_file_is_refused_like_the_command(tmp_path, monkeypatch):
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with closing(open_store(url)) as store:
+        for n in range(5):
+            start_worker(store, f"w{n}", "0.1.0")
+        invent_steps(monkeypatch, floor=16)
+
+        with pytest.raises(SchemaMismatch, match=r"w2 \(Relet 0\.1\.0\) and 2 more"):
+            open_store(url)
+
+
+def test_worker_of_a_cluster_is_in_the_way_until_it_has_stopped(monkeypatch):
+    with closing(ClusterBed(seed="floor")) as bed:
+        old = start_worker(store := bed.open(), "old", "0.6.0")
+        db = bed.db()
+        steps = invent_steps(monkeypatch, floor=53)
+
+        with db.read() as tx, pytest.raises(SchemaMismatch, match="old"):
+            refuse_old_workers(tx, tables.FLOORS[NEWEST], steps)
+        store.end_session(old, "stopped")
+        with db.read() as tx:
+            refuse_old_workers(tx, tables.FLOORS[NEWEST], steps)
+
+
+@pytest.mark.slow
+def test_schema_of_each_release_is_listed():
+    oldest_schemas = {}
+    for schema, commit in sorted(RELEASES.items()):
+        files = (
+            file for file in (sources_of(commit) / "relet").rglob("*.py") if "version" in file.name or "__" in file.name
+        )
+        (release,) = {found for file in files for found in re.findall(r'^__version__ = "(.*)"', file.read_text(), re.M)}
+        oldest_schemas.setdefault(release, schema)
+
+    assert {
+        release: SCHEMA_BY_RELEASE.get(release, OLDEST_RELEASED_SCHEMA) for release in oldest_schemas
+    } == oldest_schemas
