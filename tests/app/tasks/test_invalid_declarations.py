@@ -55,6 +55,13 @@ def test_flow_cannot_be_a_continuous_routine(app: App) -> None:
         app.routine(continuous=True)(listen)
 
 
+def test_routine_with_more_failures_than_a_store_can_count_is_still_declared(app: App) -> None:
+    @app.routine(every="1h", max_consecutive_failures=10**20)
+    def report() -> None: ...
+
+    assert list(app.routines) == ["report"]
+
+
 def test_scheduled_call_cannot_have_a_start_time_or_a_dependency(app: App) -> None:
     report = app.task(name="report")(lambda: None)
     for options in ({"at": datetime(2040, 1, 1, tzinfo=UTC)}, {"after": [report.enqueue()]}):
