@@ -1,14 +1,10 @@
-# The documentation site. docs/generators/site.py builds its navigation from docs/index.md.
+# Zensical's settings. site.py adds the navigation and writes them to build/, to which the paths are relative.
 site_name: Relet
 site_description: Background jobs and durable workflows for Python, on SQLite or PostgreSQL.
-site_dir: build/site
+docs_dir: docs
+site_dir: site
 strict: true
-hooks: [docs/generators/site.py]
 extra_css: [site.css]
-watch: [README.md, CHANGELOG.md]
-exclude_docs: |
-  *.py
-  __pycache__/
 not_in_nav: |
   /repository/
 validation:
@@ -17,7 +13,7 @@ validation:
   anchors: warn
 
 theme:
-  name: material
+  variant: classic
   logo: images/logo.svg
   favicon: images/logo.svg
   font: false # The site loads nothing from other hosts.
