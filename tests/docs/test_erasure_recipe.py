@@ -1,4 +1,4 @@
-"""Follow the recipe for erasing a customer, search every table for that customer, and compare with the recipe's list."""
+"""Follow the recipe for erasing a customer, search every table for that customer, and compare with the manual's list."""
 
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +17,7 @@ from tests.work.flows.conftest import BedHarness, bed, flows_postgres
 __all__ = ["bed", "flows_postgres"]
 
 PAGE = ROOT / "docs/how-to/recipes.md"
+RETENTION = ROOT / "docs/reference/retention.md"
 CUSTOMER = "zaunkoenig"
 """The customer's id, which is also part of each of their texts."""
 EMAIL = f"{CUSTOMER}@example.com"
@@ -42,7 +43,7 @@ REMAINS = {
     "weight": "tenant's weight",
     "saved_view": "saved search",
 }
-"""For each table that may keep the customer's data, the words with which the recipe lists it."""
+"""For each table that may keep the customer's data, the words with which the reference lists it."""
 
 
 def run_jobs_of_every_kind(app: App, t: Harness) -> None:
@@ -141,5 +142,5 @@ def test_erased_customer_remains_only_where_the_recipe_says(bed: Bed) -> None:
         t.run_until_idle()
         assert erase_customer(CUSTOMER)
         assert tables_with_customer(bed) == REMAINS.keys()
-    listed = PAGE.read_text("utf-8").partition("| What remains |")[2].partition("\n\n")[0]
+    listed = RETENTION.read_text("utf-8").partition("| What remains |")[2].partition("\n\n")[0]
     assert [words for words in REMAINS.values() if words not in listed] == []

@@ -218,7 +218,8 @@ def test_hook_that_blocks_is_named_once_for_the_worker_and_once_for_all_children
 
 @pytest.mark.parametrize("fork_children", ["false", "true"])
 def test_guides_hook_takes_its_lock_only_in_the_worker(project, fork_children):
-    section = (ROOT / "docs/how-to/tasks.md").read_text().partition("### Run part of a hook only in the worker")[2]
+    page = (ROOT / "docs/reference/processes.md").read_text()
+    section = page.partition("### Run part of a hook only in the worker")[2]
     project.env["RELET_FORK_CHILDREN"] = fork_children
     project.write(entry=ENTRY + section.partition("```python")[2].partition("```")[0])
 
