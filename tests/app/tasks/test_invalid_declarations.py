@@ -59,7 +59,7 @@ def test_routine_with_more_failures_than_a_store_can_count_is_still_declared(app
     @app.routine(every="1h", max_consecutive_failures=10**20)
     def report() -> None: ...
 
-    assert list(app.routines) == ["report"]
+    assert report.name in app.tasks
 
 
 def test_scheduled_call_cannot_have_a_start_time_or_a_dependency(app: App) -> None:

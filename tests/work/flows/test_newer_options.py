@@ -100,7 +100,7 @@ def test_discarding_of_a_child(app: App, t: Harness, bed: Bed):
 
 def test_undo_job_that_inherits_a_key(app: App, t: Harness, bed: Bed):
     charge = app.task(name="charge")(lambda: None)
-    refund = app.task(name="refund")(lambda: None)
+    refund = app.task(name="refund")(lambda result: None)
 
     @app.task(unique="order")
     def order(flow: Flow) -> None:
