@@ -1,18 +1,21 @@
 """Test the HTTP API from the point of view of a client program."""
 
 import asyncio
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 from uuid import UUID, uuid4
 
+import httpx2
 import pytest
 from starlette.testclient import TestClient
 from starlette.types import Message
 
 from relet import App
 from relet.errors import PayloadError
+from relet.web.middleware import MAX_BODY_BYTES
 from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.support.waiting import until
@@ -288,17 +291,29 @@ def test_each_kind_of_invalid_request_returns_the_right_http_status_and_error_ty
         assert answer.headers["content-type"] == "application/problem+json"
 
 
+@pytest.mark.parametrize(("excess_bytes", "status", "jobs"), [(1, 413, 0), (0, 201, 1)])
+def test_body_limit_applies_to_the_sum_of_all_chunks(
+    app: App, open_site: TestClient, excess_bytes: int, status: int, jobs: int
+):
+    body = b'{"task": "mail.send", "args": {"to": "ann"}}'.ljust(MAX_BODY_BYTES + excess_bytes)
+    chunk_bytes = MAX_BODY_BYTES // 4
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(body), chunk_bytes):
+            yield body[start : start + chunk_bytes]
+
+    async def post() -> httpx2.Response:
+        # `TestClient` would join the chunks, whereas this transport passes each one on by itself.
+        async with httpx2.AsyncClient(transport=httpx2.ASGITransport(open_site.app), base_url=ROOT) as client:
+            return await client.post(f"{API}/jobs", content=chunks(), headers={"content-type": "application/json"})
+
+    assert asyncio.run(post()).status_code == status
+    assert len(open_site.get(f"{API}/jobs").json()["jobs"]) == jobs
+
+
 def test_oversized_or_non_json_body_is_rejected(open_site: TestClient):
     big = open_site.post(f"{API}/jobs", content=b"[" * (5 * 1024 * 1024), headers={"content-type": "application/json"})
     assert (big.status_code, big.json()["type"]) == (413, "urn:relet:problem:too-large")
-
-    def drip() -> Any:
-        for _ in range(5):
-            yield b"[" * 1024 * 1024
-
-    assert (
-        open_site.post(f"{API}/jobs", content=drip(), headers={"content-type": "application/json"}).status_code == 413
-    )
     deep = open_site.post(f"{API}/jobs", content=b"[" * 100_000, headers={"content-type": "application/json"})
     assert deep.status_code == 400
     assert open_site.post(f"{API}/jobs", content=b"a=1").status_code == 415

@@ -1,6 +1,7 @@
 """Calls on one unique key take effect one after another, and a dropped duplicate neither takes nor awaits the lock."""
 
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from relet.rules.limits.limits import QueueRule
 from relet.store.port.store import Store, StoreTransaction
 from tests.store.beds import PostgresBed
 from tests.store.contract.test_waits import run_all
-from tests.store.helpers import Worker, new, put, put_new
+from tests.store.helpers import Worker, ids, new, put, put_new
 from tests.store.interleavings.stepping import Act, PostgresCompetingAction
 from tests.store.interleavings.test_late_retries import bury
 
@@ -156,13 +157,44 @@ def test_calls_with_the_same_keys_in_opposite_orders_do_not_deadlock(
         jobs = [new(options=Options(unique=key, **choices.get(obstacle, {})), after=after) for key in keys]
         return committed(lambda on: sorted(put(on, *jobs)))
 
-    middle = other.begin()  # It holds up both calls after their first key.
+    middle = other.begin()  # It holds up both calls, so that they go on at the same time.
     put_new(middle.store, unique="b")
     calls = [start(bed, enqueue(keys)) for keys in ("abc", "cba")]
     middle.roll_back()
     for call in calls:
         call.finish()
     assert calls[0].result == calls[1].result
+
+
+def keys_that_sets_keep_in_order(task: str) -> list[str]:
+    """Return three keys that a set yields in the order in which they were added, forwards or backwards.
+
+    Two processes order the same set differently, because each has its own hash seed. Within one process, only keys with
+    colliding hashes do that.
+    """
+
+    def keeps_order(keys: list[str]) -> bool:
+        return [key for _, key in {(task, key) for key in keys}] == keys
+
+    triples = ([f"a{n}", f"b{n}", f"c{n}"] for n in count())
+    return next(keys for keys in triples if keeps_order(keys) and keeps_order(keys[::-1]))
+
+
+def test_calls_whose_sets_of_keys_differ_in_order_do_not_deadlock(bed: PostgresBed, store: Store, other: Store):
+    keys = keys_that_sets_keep_in_order("t")
+
+    def enqueue(keys: list[str]) -> Act:
+        # Without `rerun`, a call would wait for the uncommitted duplicate before it has locked any key.
+        jobs = [new("t", unique=key, rerun=True) for key in keys]
+        return committed(lambda on: sorted(put(on, *jobs)))
+
+    middle = other.begin()  # Unless the calls sort their keys, each now locks the other's last key and waits here.
+    put_new(middle.store, "t", unique=keys[1], rerun=True)
+    calls = [start(bed, enqueue(order)) for order in (keys, keys[::-1])]
+    middle.roll_back()
+    for call in calls:
+        call.finish()
+    assert calls[0].result == calls[1].result == sorted(ids(Worker(store).claim()))
 
 
 def test_old_snapshot_does_not_drop_a_job_for_a_holder_that_has_ended(store: Store, other: Store):

@@ -14,6 +14,7 @@ import pytest
 from relet import App
 from relet.app.inbox import InboxJobs
 from relet.job.job import After, NewBatch, Options, ParentEnd
+from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.maintain.inbox import ProcessInbox
@@ -210,6 +211,28 @@ def test_deferred_failure_disables_its_schedule_before_the_next_due_time(bed: Po
     bed.advance(MINUTE)
     fire(store)
     assert (row(store).failures, row(store).error, row(store).disabled_by) == (1, "broken", "relet")
+
+
+@pytest.mark.parametrize(
+    ("endings", "failures"), [((Ended.REJECT, Ended.SUCCESS), 0), ((Ended.SUCCESS, Ended.REJECT), 1)]
+)
+def test_deferred_runs_count_in_the_order_in_which_they_ended(
+    bed: PostgresBed, store: Store, other: Store, endings: tuple[Ended, Ended], failures: int
+):
+    worker = manual_worker(store)
+    declare(store, overlapping := schedule(overlap="allow"))
+    fire(store)
+    bed.advance(MINUTE)
+    fire(store)
+    claims, request = worker.claim(), other.begin()
+    request.store.put_schedule(overlapping, "ann")
+    for claim, ended in zip(reversed(claims), endings, strict=True):  # The order of their ids must not decide.
+        bed.advance(1)
+        worker.end(claim, ended)
+    assert (row(store).successes, row(store).failures) == (0, 0), "both runs are deferred"
+    request.commit()
+    catch_up(store)
+    assert (row(store).successes, row(store).failures) == (1, failures)
 
 
 def test_passes_are_kept_for_later_while_their_schedule_is_being_saved(store: Store, other: Store):

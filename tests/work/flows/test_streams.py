@@ -180,6 +180,45 @@ def test_retry_of_a_flow_withdraws_the_steps_that_run_again(app, t, retry):
     assert final_page(job, earlier) == ("A2B2C2" if retry == "after its undo" else "A1B2C2")
 
 
+def test_retry_from_a_step_withdraws_the_text_of_that_step(app, t):
+    errors = [Reject()]
+
+    @app.task
+    def answer(flow: Flow) -> None:
+        flow.step(lambda: say("Hello. "), name="greet")
+        flow.step(lambda: say("Wrong." if errors else ""), name="reply")
+        if errors:
+            raise errors.pop()
+
+    job = answer.enqueue()
+    t.run_until_idle()
+    earlier = read_until(job.stream(), "Hello. Wrong.")
+    app.dead.retry_from(job.id, "reply")
+    assert t.streamed(job) == "Hello. "
+    t.run_until_idle()
+    assert final_page(job, earlier) == "Hello. "
+
+
+def test_retry_from_a_step_keeps_the_text_of_earlier_rounds(app, t):
+    errors = [Reject()]
+
+    @app.task
+    def chat(flow: Flow, n: int) -> None:
+        flow.step(lambda: say(f"{n}{'old' if errors else 'new'} "), name="reply")
+        if n == 1:
+            flow.again(2)
+        if errors:
+            raise errors.pop()
+
+    job = chat.enqueue(1)
+    t.run_until_idle()
+    earlier = read_until(job.stream(), "1old 2old ")
+    app.dead.retry_from(job.id, "reply")
+    assert t.streamed(job) == "1old "
+    t.run_until_idle()
+    assert final_page(job, earlier) == "1old 2new "
+
+
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("in_step", [False, True])
 def test_text_before_a_checkpoint_stays_wherever_runs_fail(app, t, seed, in_step):

@@ -87,6 +87,17 @@ def test_flow_that_failed_unexpectedly_is_undone_only_on_operator_request(
     assert shop.money == 0
 
 
+def test_bulk_deletion_skips_dead_flow_until_its_steps_are_undone(app: App, t: Harness, shop: Shop):
+    shop.breaks(between=KeyError())
+    job = shop.order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (app.dead.delete_all(resolved=False), shop.money) == (0, 105)
+    undo_dead(app, job)
+    assert app.dead.delete_all(resolved=False) == 0, "its undo has yet to run"
+    t.run_until_idle()
+    assert (app.dead.delete_all(resolved=False), shop.money) == (1, 0)
+
+
 @postgres_in_ci
 @pytest.mark.parametrize(("error", "charges"), [(KeyError(), 2), (Reject(), 4)])
 def test_retried_flow_starts_over_only_if_it_was_undone(
