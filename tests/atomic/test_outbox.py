@@ -13,7 +13,7 @@ import pytest
 from relet import App, Flow
 from relet.errors import Contended, NotFound, ResultTimeout, SettingsError, UsageError
 from relet.job.job import NewBatch, NewJob
-from relet.maintain.outbox import KEEP_RECEIPTS_US, PAGE, RESCAN_US
+from relet.maintain.outbox import KEEP_RECEIPTS_US, PAGE, RESCAN_US, OutboxRelay
 from relet.runtime.clock import HOUR, MINUTE, SECOND, ManualClock
 from relet.settings import Settings
 from relet.store.port.flows import NewEvent
@@ -75,6 +75,22 @@ def test_repeated_relay_changes_nothing(shop):
     shop.relay()
 
     assert ([job.state for job in shop.jobs()], shop.count("jobs_outbox")) == (["cancelled"], 0)
+
+
+def test_slow_relay_does_not_delete_a_new_row_that_reuses_an_id(one_shop):
+    shop, app = one_shop, one_shop.app
+
+    def overtake():
+        """Run after the slow relay has written to the store, and before it deletes its rows."""
+        shop.relay()
+        shop.request(lambda: shop.ship.enqueue(2))
+        assert shop.count("jobs_outbox where id = 1") == 1, "SQLite uses the id again"
+
+    shop.request(lambda: shop.ship.enqueue(1))
+    shop.relay(OutboxRelay(shop.db.name, "", app._shared_store.hold, overtake, app.clock, lambda *_, **__: None))
+    shop.relay()
+
+    assert numbers(shop) == [1, 2]
 
 
 def test_repeated_id_or_idempotency_key_creates_one_job(one_shop):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from relet import App, Reject
-from relet.errors import PayloadError
+from relet.errors import PayloadError, UniqueConflict
 from relet.operations.python import run_operation
 from relet.operations.rerun import run_again
 from relet.testing import Harness
@@ -77,6 +77,21 @@ def test_deleting_a_dead_letter_leaves_neither_its_arguments_nor_a_refused_corre
     t.app.dead.delete(job_id)
     assert "ann-" not in audit(t)
     assert "refused" in audit(t)
+
+
+def test_deleting_a_dead_letter_erases_a_refusal_that_quotes_its_corrected_argument(t: Harness):
+    @t.app.task(name="subscribe", unique="{email}")
+    def subscribe(email: str) -> None:
+        raise Reject("unknown address")
+
+    job = subscribe.enqueue("ann-typo")
+    t.run_until_idle()
+    subscribe.enqueue("ann@example.com")
+    with pytest.raises(UniqueConflict, match="ann@example"):
+        t.app.dead.retry(job.id, patch={"email": "ann@example.com"})
+    t.app.dead.delete(job.id)
+    assert "ann@" not in audit(t)
+    assert "refused: [erased]" in audit(t)
 
 
 def test_dead_letters_are_counted_and_deleted_by_customer(t: Harness):

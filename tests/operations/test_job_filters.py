@@ -100,6 +100,16 @@ def test_filters_cannot_be_used_to_guess_a_secret(app: App, t: Harness):
     assert found(app, customer="password=hunter2") == found(app, error="hunter") == set()
 
 
+@pytest.mark.parametrize(("name", "secret"), [("password", "hunter2"), ("source", "https://ann:hunter2@db.example")])
+def test_tag_filter_cannot_be_used_to_guess_a_secret(app: App, name: str, secret: str):
+    @app.task(name="sync")
+    def sync(customer: str) -> None: ...
+
+    sync.options(tags={name: secret, "plan": "gold"}).enqueue("acme")
+    assert found(app, tags=[name, "plan=gold"]) == {"acme"}
+    assert found(app, tags=[f"{name}={secret}"]) == found(app, search=f'tag:"{name}={secret}"') == set()
+
+
 @pytest.mark.parametrize(
     "filters", [{"since": ""}, {"until": ""}, {"args": ["=acme"]}, {"search": "-id:nonsense"}], ids=str
 )

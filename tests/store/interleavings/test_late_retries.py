@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from relet.job.job import OnConflict
+from relet.clock import SECOND
+from relet.job.job import After, OnConflict
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.store.port.store import Store
@@ -90,6 +91,35 @@ def test_dead_letter_is_either_retried_or_deleted_when_a_retry_races_with_prunin
         assert state(store, current) is (State.READY if retried else None), f"at statement {place}"
         places += 1
     assert places > 4
+
+
+@pytest.mark.parametrize("dependents", [True, False])
+def test_pruning_keeps_a_selected_parent_if_a_retry_has_just_restored_its_child(
+    bed: PostgresBed, store: Store, other: Store, dependents: bool
+):
+    def prune_old(on: Store) -> int:
+        return on.prune(SECOND, SECOND, 100).jobs
+
+    stepper = Stepper(other)
+    prune_old(other)
+    after_selection = stepper.statements.index("prune_dead") + 1
+
+    old_parent, worker = put_new(store), Worker(store)
+    worker.end(worker.take())
+    bed.advance(2 * SECOND)
+    dead_parent = put_new(store)
+    child = put_new(store, after=(After(old_parent), After(dead_parent)))
+    store.resolve_dependencies(100)
+    worker.bury(worker.take())
+    assert state(store, child) is State.CANCELLED
+
+    retry = Interruption(
+        after_selection, store, lambda on: on.retry_dead(dead_parent, None, "ann", dependents=dependents)
+    )
+    assert interleave(bed, stepper, other, prune_old, [retry]) is not None
+    assert (state(store, old_parent), state(store, child)) == (
+        (State.SUCCEEDED, State.WAITING) if dependents else (None, State.CANCELLED)
+    )
 
 
 @pytest.mark.parametrize("first", ["honour", "retry"])

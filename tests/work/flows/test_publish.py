@@ -248,6 +248,21 @@ def test_retry_from_a_step_deletes_later_values_and_a_retry_after_the_undo_delet
     assert published(job) == {}
 
 
+def test_retry_from_a_step_keeps_the_values_of_earlier_rounds(app: App, t: Harness):
+    @app.task
+    def daily(flow: Flow, day: int) -> None:
+        flow.step(int, name="count")
+        flow.publish(f"day {day}", day)
+        flow.sleep("1h")
+        flow.again(day + 1)
+
+    job = daily.enqueue(1)
+    t.play("90m")
+    assert published(job) == {"day 1": 1, "day 2": 2}
+    app.dead.retry_from(job.id, "count")
+    assert published(job) == {"day 1": 1}
+
+
 def test_value_of_an_earlier_round_stays_for_the_retention(app: App, t: Harness):
     @app.task
     def daily(flow: Flow, day: int) -> None:
