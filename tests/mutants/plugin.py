@@ -29,7 +29,7 @@ def _replace_statement(mutant: Mutant) -> None:
     load = statements.load
 
     def spoilt(engine: str) -> dict[str, str]:
-        found = load(engine)
+        found = dict(load(engine))
         if engine == mutant.engine:
             found[mutant.where] = _replaced(found[mutant.where], mutant)
         return found

@@ -6,6 +6,7 @@ Stores and released migrations contain the numbers, so a value must never change
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from relet.job.job import Flag
@@ -49,10 +50,23 @@ class Counted:
 
 
 _CLASSES = {codes.__name__: codes for codes in (Flag, Defect, Resolution, Pending, Undo, Counted)}
+_NAME = r"[A-Z]\w+\.[A-Z_]+"
+_UNION = re.compile(rf"{_NAME}(?: \| {_NAME})*")
 
 
-def value_of(name: str) -> int:
-    """Return the number for a name such as `Flag.UNIQUE`. Raises ValueError for an unknown name."""
+def with_numbers(sql: str) -> str:
+    """Replace each name, or union such as `Flag.GATED | Flag.FAIR`, by its number. Raises ValueError for an unknown name."""
+    return _UNION.sub(_number_of, sql)
+
+
+def _number_of(union: re.Match[str]) -> str:
+    number = 0
+    for name in union[0].split(" | "):
+        number |= _value_of(name)
+    return str(number)
+
+
+def _value_of(name: str) -> int:
     class_name, _, member = name.partition(".")
     value = getattr(_CLASSES.get(class_name), member, None)
     if value is None:

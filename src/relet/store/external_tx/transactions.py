@@ -620,18 +620,23 @@ def postgres_dialect(schema: str) -> Dialect:
         }
 
     texts = load("postgres")
+    combined: dict[str, str] = {}
     first = [texts["part_queues"], texts["part_keyless"], texts["part_fresh"]]
     for name, state_part in PARTS.items():
         rest = [texts["part_inserted"], texts[state_part], texts["part_closed"]]
-        texts[name] = "\n".join([*first, *rest])
-        texts[f"{name}_repeatable"] = "\n".join([*first, texts["part_repeatable"], *rest])
-    names = {name: tuple(parameters(text)) for name, text in texts.items()}
+        combined[name] = "\n".join([*first, *rest])
+        combined[f"{name}_repeatable"] = "\n".join([*first, texts["part_repeatable"], *rest])
+    typed_texts = LazyStatements(texts, lambda _name, text: typed(text))
+    names = LazyStatements(texts, lambda _name, text: tuple(parameters(text)))
+    for name, text in combined.items():
+        typed_texts[name] = typed(text)
+        names[name] = tuple(parameters(text))
 
     def pack(step: SqlStep) -> Sequence[Params]:
         param_names = names[step.name]
         return [columns(param_names, step.rows)] if step.rows and takes_arrays(param_names) else step.rows
 
-    return Dialect({name: typed(text) for name, text in texts.items()}, bind, pack)
+    return Dialect(typed_texts, bind, pack)
 
 
 def _ids_as_text(value: Any) -> Any:
