@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from relet import __version__
 from relet.errors import SchemaMismatch
 from relet.store.db import tables
 from relet.store.db.floor import OLDEST_RELEASED_SCHEMA, SCHEMA_BY_RELEASE, refuse_old_workers
@@ -93,6 +94,10 @@ def test_worker_of_a_cluster_is_in_the_way_until_it_has_stopped(monkeypatch):
         store.end_session(old, "stopped")
         with db.read() as tx:
             refuse_old_workers(tx, tables.FLOORS[NEWEST], steps)
+
+
+def test_this_version_is_listed():
+    assert __version__ in SCHEMA_BY_RELEASE
 
 
 @pytest.mark.slow
