@@ -16,6 +16,8 @@ from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import HeldJobs
 from relet.records.record import Record, safe_text
 from relet.records.status import ScheduleCounts, Status
+from relet.settings import Settings
+from relet.store.open import sqlite_file
 from relet.store.port.rows import HeldBy
 
 _COLOURS = {"critical": "31", "warning": "33", "info": "2"}
@@ -43,14 +45,15 @@ def configure(parser: Parser) -> None:
 
 def run(host: CommandHost, _args: Namespace, out: Output) -> None:
     report = host.perform(status.show)
-    out.record(report, lambda: lines(report, out))
+    out.record(report, lambda: lines(report, host.settings, out))
     warn_about_sqlite_library(host.settings, out)
 
 
-def lines(report: Status, out: Output) -> Iterator[str]:
+def lines(report: Status, settings: Settings, out: Output) -> Iterator[str]:
     """Format the status as lines of text."""
     now = to_epoch_us(report.now)
-    yield out.style.dim(safe_text(report.url))
+    # Two processes can open different files by the same relative path.
+    yield out.style.dim(safe_text(settings.whole_url if sqlite_file(settings.url) else report.url))
     shown = [(state, count) for state, count in report.counts.items() if count or state in ("ready", "running")]
     yield "   ".join(f"{queues.format_count(count)} {out.style.state(state)}" for state, count in shown)
     yield from _schedule_summary(report.schedules)

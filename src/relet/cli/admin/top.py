@@ -185,7 +185,7 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
 def _print_status(host: CommandHost, out: Output, interval_us: int, *, stream: bool) -> None:
     while True:
         report = _read_status(host)
-        out.record(report, lambda report=report: status.lines(report, out))
+        out.record(report, lambda report=report: status.lines(report, host.settings, out))
         out.flush()
         if not stream:
             return
@@ -294,7 +294,7 @@ class TopLoop:
         style = self._out.style
         if state.rows and state.view.letter == "o":
             out = replace(self._out, width=width)
-            yield from status.lines(cast("Status", state.rows[0]), out)
+            yield from status.lines(cast("Status", state.rows[0]), self._host.settings, out)
             return
         if not state.rows:
             yield style.dim("nothing here")
