@@ -52,11 +52,11 @@ def test_late_queue_is_delayed_on_every_page(shop: BusyShop, site: TestClient):
     assert badges() == [0, 0, 0, 0]
 
 
-def test_wait_is_labelled_as_the_wait_for_a_worker(shop: BusyShop, site: TestClient):
+def test_wait_is_labelled_without_blaming_the_workers(shop: BusyShop, site: TestClient):
     shop.add()
     shop.work()
     for path in ("", "/queues", "/queues/default", "/tasks"):
-        assert set(re.findall(r"Wait(?:,| time| for a worker)", read(site, path))) == {"Wait for a worker"}
+        assert set(re.findall(r"Wait(?:,| time| for a worker| in queue)", read(site, path))) == {"Wait in queue"}
 
 
 @pytest.mark.parametrize("first_job", ["keeps failing", "hangs"])

@@ -85,7 +85,8 @@ def _redact_records(value: Any) -> Any:
 
 
 def _render_panel_error(name: str, context: Context) -> Iterator[str]:
-    yield templates().get_template("panel_error.html").render(why=context["panel_errors"][name])
+    error = context["panel_errors"][name]
+    yield templates().get_template("panel_error.html").render(error=error, live=context.get("live"))
 
 
 def common_variables(request: Request) -> Mapping[str, Any]:

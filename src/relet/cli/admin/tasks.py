@@ -24,7 +24,7 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
         Column("task", lambda task: task.task, flexible=True),
         Column("runs", lambda task: f"{task.runs:,}", right=True),
         Column("failures", lambda task: f"{task.failures:,}", right=True),
-        Column("wait for a worker", lambda task: _format_seconds(task.wait_median), right=True),
+        Column("wait in queue", lambda task: _format_seconds(task.wait_median), right=True),
         Column("wait p95", lambda task: _format_seconds(task.wait_p95), right=True),
         Column("duration", lambda task: _format_seconds(task.duration_median), right=True),
         Column("duration p95", lambda task: _format_seconds(task.duration_p95), right=True),

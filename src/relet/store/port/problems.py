@@ -151,6 +151,21 @@ class RefusedResults(NamedTuple):
     since_at: int
 
 
+class TableLock(NamedTuple):
+    """A PostgreSQL session whose lock blocks writes to the table of jobs, or to one of its partitions."""
+
+    pid: int | None
+    """The session's process id, or None for a prepared transaction."""
+    role: str
+    application: str
+    table: str
+    mode: str
+    open_us: int | None
+    """The age of the session's transaction, or None if PostgreSQL hides it from this role."""
+    waits_for: int | None
+    """If the lock is only requested, a session that it waits for. Writes then queue up behind the request."""
+
+
 class SequencesBehind(NamedTuple):
     """The PostgreSQL sequences whose next number is not above those in the stored rows."""
 

@@ -10,6 +10,7 @@ from relet.store.dependencies.reading import DependencyReading
 from relet.store.flows.reading import FlowReading
 from relet.store.flows.streams import StreamReading
 from relet.store.jobs.dead_reading import DeadLetterReading
+from relet.store.jobs.failure_reading import FailureReading
 from relet.store.jobs.inbox import InboxReading
 from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading
@@ -22,6 +23,7 @@ from relet.store.metrics.health import HealthReading
 from relet.store.metrics.outages import OutageReading
 from relet.store.metrics.run_stats import RunStatsReading
 from relet.store.metrics.workers import session_row, session_rows
+from relet.store.port.problems import TableLock
 from relet.store.port.rows import SessionRow
 from relet.store.relational.admin import AdminReading
 from relet.store.relational.problems import ProblemReading
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
 class RelationalInsights(
     JobReading,
     DeadLetterReading,
+    FailureReading,
     FlowReading,
     StreamReading,
     MutedReading,
@@ -154,6 +157,13 @@ class RelationalInsights(
         Each engine overrides this.
         """
         return {}
+
+    def job_table_locks(self) -> list[TableLock]:
+        """Return a few sessions whose locks block writes to the table of jobs. Only PostgreSQL has such locks.
+
+        This query does not itself wait for those locks.
+        """
+        return []
 
 
 def _read_schema_version(tx: Tx) -> tuple[int, int]:

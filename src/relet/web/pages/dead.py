@@ -22,6 +22,7 @@ from relet.records.formatting import parse_past_time
 from relet.records.record import Record, RedactedText
 from relet.rules.limits.customer import CUSTOMER, field_values
 from relet.rules.monitoring.cause import cause_key
+from relet.web.pages.job_notes import failure_notes
 from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50
@@ -119,6 +120,7 @@ def _load_letters(request: PageRequest, resolved: bool, counted_causes: list[Cau
     listing: DeadPage = request.read("dead.list", **conditions(request), **page)
     return {
         "letters": listing.dead,
+        "notes": failure_notes(request, [letter.id.bytes for letter in listing.dead]),
         "total": counted_causes[0].jobs if counted_causes else listing.total,
         "next": listing.next,
     }

@@ -28,6 +28,7 @@ from relet.job.job import options_of
 from relet.job.state import State
 from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
+from relet.operations.matching import is_undo
 from relet.operations.perform import check_permission
 from relet.operations.registry import BY_NAME
 from relet.operations.related_jobs import members_of, summarize_failed_chord
@@ -41,7 +42,9 @@ from relet.rules.costs.costs import spent_text
 from relet.rules.monitoring.cause import cause_key
 from relet.rules.monitoring.search import parse_search
 from relet.runtime.clock import SECOND
-from relet.web.filters import is_step_failure, line, seconds
+from relet.store.port.failures import Obstacles
+from relet.store.port.rows import JobRow
+from relet.web.filters import line, seconds
 from relet.web.pages.edited_arguments import editable_text
 from relet.web.pages.flows import flow_variables, load_steps_panel
 from relet.web.pages.job_notes import JobNote, LeaseStatus, job_notes, join_streamed, lease_statuses
@@ -80,7 +83,7 @@ class HistoryEntry(Record, frozen=True):
 
     at: datetime
     state: str
-    title: str
+    title: RedactedText
     detail: RedactedText
 
 
@@ -103,6 +106,8 @@ def load_page(request: PageRequest) -> PageData:
         "stacks": INLINE_STACKS,
         "letter": _dead_letter(request, job),
         "cause": cause_key(job.task, job.error or ""),
+        **_possible_actions(request, row),
+        "parent_flow": _parent_flow(request, row),
         "undone": _undone_flow(request, job),
         "lease": _lease_status(request, job),
         "note": note,
@@ -115,6 +120,24 @@ def load_page(request: PageRequest) -> PageData:
         "trace": _trace(request, row and row.options),
         "waited_us": row and row.waited_us,
     }
+
+
+def _possible_actions(request: PageRequest, row: JobRow | None) -> PageData:
+    """Return which actions can succeed, so that the page offers none that is certain to be refused."""
+    insights = request.call.store.insights
+    obstacles = insights.obstacles(row) if row and row.state.ended else Obstacles()
+    return {
+        "obstacles": obstacles,
+        "can_retry": not (obstacles.is_given_up or obstacles.has_unfinished_undo),
+        "can_copy": row is not None and options_of(row.options).input is None and not is_undo(insights, row),
+    }
+
+
+def _parent_flow(request: PageRequest, row: JobRow | None) -> JobInfo | None:
+    """Return the flow that started this job as its child, unless it has been deleted."""
+    flow_id = options_of(row.options).flow if row else None
+    flow = request.call.store.insights.job(bytes.fromhex(flow_id)) if flow_id else None
+    return JobInfo.of(flow) if flow else None
 
 
 def _undone_flow(request: PageRequest, job: JobInfo) -> JobInfo | None:
@@ -175,7 +198,7 @@ def job_history(job: JobInfo, attempts: list[AttemptInfo], note: JobNote) -> lis
             HistoryEntry(at=attempts[-MAX_ATTEMPTS_SHOWN].started_at, state="waiting", title="…", detail=left_out)
         )
     for attempt in attempts[-MAX_ATTEMPTS_SHOWN:]:
-        entries += _attempt_entries(attempt, noun)
+        entries += _attempt_entries(attempt, note, is_fatal=job.state == "dead" and attempt.claim == job.claims)
     if job.state == "running" and job.started_at:
         entries.append(
             HistoryEntry(
@@ -191,15 +214,18 @@ def job_history(job: JobInfo, attempts: list[AttemptInfo], note: JobNote) -> lis
     return entries
 
 
-def _attempt_entries(attempt: AttemptInfo, noun: str) -> list[HistoryEntry]:
+def _attempt_entries(attempt: AttemptInfo, note: JobNote, *, is_fatal: bool) -> list[HistoryEntry]:
+    noun = "run" if note.is_flow else "attempt"
     outcome = attempt.outcome
     succeeded = outcome == "success"
     state = "succeeded" if succeeded else "lost" if outcome == "lost" else "retrying"
     title = "Succeeded" if succeeded else _OUTCOME_LABELS.get(outcome, f"Ended: {outcome}")
     error = line(attempt.error)
-    # Omit the error of a failed flow step from the history, because the page's timeline shows it beside that step.
-    if is_step_failure(error):
-        title, error = "A step failed", ""
+    if is_fatal and note.reason:
+        title = f"Its {note.reason}"
+        error = ""  # The page's timeline shows the error beside that step.
+    elif note.is_flow and outcome == "reject":
+        title = "Failed"  # A flow also has this outcome after a failed step, and a retry erases which step that was.
     duration = seconds(attempt.seconds)
     began = f"Started on {attempt.worker or 'an unknown worker'}"
     ended = " · ".join(filter(None, (f"after {duration}", error)))

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from relet.errors import JobCancelled
 from relet.formats.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow
@@ -22,6 +23,7 @@ from relet.records.jobs import JobInfo, LogEntry
 from relet.records.record import Record, RedactedText
 from relet.records.workers import LeaseInfo, WorkerInfo
 from relet.runtime.clock import SECOND
+from relet.store.port.failures import FatalStep
 from relet.web.pages.page import PageData, PageRequest
 
 # ── States ──
@@ -31,24 +33,47 @@ class JobNote(Record, frozen=True):
     """What a job's state does not say."""
 
     reason: RedactedText = ""
-    """What a scheduled job waits for, such as "waits for the event approval"."""
+    """What a scheduled job waits for, such as "waits for the event approval", or which step made a flow fail."""
     due_label: str = "due"
     """What happens at the job's due time: it is "due", or a flow "resumes" or "times out"."""
     is_flow: bool = False
+    step_error: RedactedText = ""
+    """The error of the step that made a flow fail."""
 
 
 def job_notes(request: PageRequest, jobs: Iterable[JobInfo]) -> dict[str, JobNote]:
     """Return the notes of those jobs that need one, by job id."""
-    started = {job.id.bytes: job for job in jobs if job.claims > 1 or (job.claims and job.state is State.SCHEDULED)}
+    started = {
+        job.id.bytes: job
+        for job in jobs
+        if job.claims > 1 or (job.claims and job.state in (State.SCHEDULED, State.DEAD))
+    }
     if not started:
         return {}
     insights = request.call.store.insights
     flows = {flow.job_id for flow in insights.flows_by_id([*started])}
     suspended = [job_id for job_id in flows if started[job_id].state is State.SCHEDULED]
     steps = insights.open_steps(suspended) if suspended and request.may("jobs.steps") else {}
-    return {
+    notes = {
         id_text(job_id): _note(job, steps.get(job_id, ()), is_flow=job_id in flows) for job_id, job in started.items()
     }
+    return notes | failure_notes(request, [job_id for job_id in flows if started[job_id].state is State.DEAD])
+
+
+def failure_notes(request: PageRequest, dead_ids: Sequence[bytes]) -> dict[str, JobNote]:
+    """Return a note for each of these dead jobs that is a flow and failed because of a step, by job id."""
+    steps = request.call.store.insights.fatal_steps(dead_ids) if dead_ids and request.may("jobs.steps") else {}
+    return {
+        id_text(job_id): JobNote(_what_failed(step), is_flow=True, step_error=step.error)
+        for job_id, step in steps.items()
+    }
+
+
+def _what_failed(step: FatalStep) -> str:
+    label = f"{step.name}[{step.key}]" if step.key else step.name
+    if step.child_id is None:
+        return f"step {label} failed"
+    return f"child job {label} {'was cancelled' if step.error_kind == JobCancelled.__name__ else 'failed'}"
 
 
 def _note(job: JobInfo, open_steps: Sequence[StepRow], *, is_flow: bool) -> JobNote:

@@ -43,6 +43,8 @@ PAGE_SIZE = 50
 
 _BULK_ACTIONS = ("snooze", "prioritize", "cancel", "reopen", "retry", "resolve", "again", "delete")
 """The bulk actions, in the order of their buttons."""
+MAX_EXAMINED_RETRIES = 1_000
+"""The count of retrying jobs examines at most this many of the scheduled jobs that have already run."""
 ENDED_NOTE = f"of the newest {CAP:,} finished jobs"
 
 
@@ -55,6 +57,8 @@ class Chip(TypedDict):
     """The number of jobs in this state, or None if it is not known for the current search."""
     note: str
     """A tooltip that explains which jobs were counted, if not all were."""
+    is_partial: bool
+    """Whether there may be more jobs than were counted."""
     q: str
     chosen: bool
 
@@ -180,13 +184,30 @@ def _chips(request: PageRequest, search: PageQuery) -> list[Chip]:
         if 0 < (waiting := counts.get(State.WAITING, 0)) < CAP:
             counts[State.WAITING] = max(0, waiting - insights.standby_undos(CAP))
     ended = counts.get(State.SUCCEEDED, 0) + counts.get(State.CANCELLED, 0)
-    all_states = Chip(state="", count=None, note="", q=str(search.with_field("state", None)), chosen=not chosen)
+    all_states = Chip(
+        state="", count=None, note="", is_partial=False, q=str(search.with_field("state", None)), chosen=not chosen
+    )
     chips = [_chip(search, state, counts.get(state), chosen, is_capped=ended >= CAP) for state in State]
-    retries = search.with_field("state", State.SCHEDULED.value).with_field("retrying", "true")
-    note = "the scheduled jobs that wait for a retry"
-    retrying = Chip(state="retrying", count=None, note=note, q=str(retries), chosen=chosen == "retrying")
+    retrying = _retrying_chip(request, search, counts.get(State.SCHEDULED), chosen)
     chips.insert(list(State).index(State.SCHEDULED) + 1, retrying)
     return [all_states, *chips]
+
+
+def _retrying_chip(request: PageRequest, search: PageQuery, scheduled: int | None, chosen: str) -> Chip:
+    count = scheduled
+    is_partial = False
+    if scheduled:
+        found = request.call.store.insights.count_retrying(CAP, MAX_EXAMINED_RETRIES)
+        is_partial = found.is_partial or scheduled >= CAP
+        count = None if is_partial and not found.jobs else found.jobs
+    return Chip(
+        state="retrying",
+        count=count,
+        note="the scheduled jobs that wait for a retry",
+        is_partial=is_partial,
+        q=str(search.with_field("state", State.SCHEDULED.value).with_field("retrying", "true")),
+        chosen=chosen == "retrying",
+    )
 
 
 def _chip(search: PageQuery, state: State, count: int | None, chosen: str, *, is_capped: bool) -> Chip:
@@ -195,6 +216,7 @@ def _chip(search: PageQuery, state: State, count: int | None, chosen: str, *, is
         state=state.value,
         count=count,
         note=note,
+        is_partial=bool(note),
         q=str(search.with_field("state", state.value).with_field("resolved", "false" if state is State.DEAD else None)),
         chosen=chosen == state.value,
     )

@@ -169,7 +169,7 @@ class Layout:
         check_permission(BY_NAME[page.required_operation], visitor)
 
         def work(store: Store) -> CachedPage:
-            page_request = PageRequest(Invocation(self.pool.app, store, visitor, b""), query, path_params)
+            page_request = PageRequest(Invocation(self.pool.app, store, visitor, b""), query, path_params, refresh)
             self._unused = unused_pages(store)
             layout_data = {
                 "unused": self._unused,

@@ -27,6 +27,13 @@ PageData = dict[str, Any]
 
 PANEL_TIMEOUT_US = 1_500 * MS
 """The timeout for the store queries of one panel."""
+PROBLEM_PANELS = ("health", "trouble")
+"""The names of the panels that list problems."""
+PROBLEMS_TIMEOUT_FACTOR = 3
+"""How many times longer a panel of problems may take in a live update.
+
+It reads the most, and is needed most on an overloaded store, where the same timeout would stop every try.
+"""
 MAX_ERROR_CHARS = 300
 
 GROUPS = ("", "Work", "Run", "Set up")
@@ -43,7 +50,14 @@ class PageRequest:
     """The parameters of the query string."""
     path_params: Mapping[str, str]
     """The parameters of the URL path."""
+    is_refresh: bool = False
+    """Whether this is a live update of an open page."""
     _results: dict[Callable[[PageRequest], Any], Any] = field(default_factory=dict[Callable[["PageRequest"], Any], Any])
+
+    @property
+    def problems_timeout_us(self) -> int:
+        """The timeout for the store queries that check for problems."""
+        return PANEL_TIMEOUT_US * (PROBLEMS_TIMEOUT_FACTOR if self.is_refresh else 1)
 
     def cached(self, load: Callable[[PageRequest], T]) -> T:
         """Call `load` once per request and cache its result, for data that several panels need.
@@ -76,6 +90,14 @@ class PageRequest:
     def param(self, name: str) -> str | None:
         """Return a query parameter, or None if it is missing or empty."""
         return self.query.get(name) or None
+
+
+class PanelError(NamedTuple):
+    """What a page shows in place of a panel that failed to load."""
+
+    message: str
+    hides_problems: bool = False
+    """Whether the check for problems timed out, which a user must not mistake for the absence of problems."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,14 +135,20 @@ class Page:
         return *self.live, *self.panels
 
     def load_data(self, request: PageRequest) -> PageData:
-        """Load all data for the page's template. The key `panel_errors` maps each failed panel to its error message."""
+        """Load all data for the page's template. The key `panel_errors` maps each failed panel to its `PanelError`."""
         data: PageData = {**self.load(request), "panel_errors": {}}
         for name, load_panel in self.panels.items():
+            lists_problems = name in PROBLEM_PANELS
+            timeout_us = request.problems_timeout_us if lists_problems else PANEL_TIMEOUT_US
             try:
-                with request.call.store.insights.time_limit(PANEL_TIMEOUT_US):
+                with request.call.store.insights.time_limit(timeout_us):
                     data |= load_panel(request)
+            except Contended:
+                message = f"The store took longer than {timeout_us / SECOND:g} s, so the query was stopped."
+                data["panel_errors"][name] = PanelError(message, hides_problems=lists_problems)
             except (HttpProblem, ReletError) as error:
-                data["panel_errors"][name] = _panel_error(error)
+                message = error.detail if isinstance(error, HttpProblem) else str(error)
+                data["panel_errors"][name] = PanelError(clip(message, MAX_ERROR_CHARS))
         return data
 
     @property
@@ -132,13 +160,6 @@ class Page:
     def section(self) -> str:
         """Return the name of the navigation entry that is highlighted while this page is shown."""
         return self.parent or self.name
-
-
-def _panel_error(error: HttpProblem | ReletError) -> str:
-    """Return the message to show in place of a panel that failed to load."""
-    if isinstance(error, Contended):
-        return f"The store took longer than {PANEL_TIMEOUT_US / SECOND:g} s, so the query was stopped."
-    return clip(error.detail if isinstance(error, HttpProblem) else str(error), MAX_ERROR_CHARS)
 
 
 # ── Time ranges for charts and lists ──

@@ -17,7 +17,7 @@ from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
 from relet.web.pages.job_notes import job_notes
-from relet.web.pages.page import PANEL_TIMEOUT_US, Page, PageData, PageRequest, range_of
+from relet.web.pages.page import Page, PageData, PageRequest, range_of
 from relet.web.pages.problems import delayed_queues, load_queues, problems_panel
 from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.stats import run_charts
@@ -41,7 +41,7 @@ def load_page(request: PageRequest) -> PageData:
 
 def _delayed(request: PageRequest) -> set[str]:
     """Return the delayed queues within the time limit of a panel, so that slow checks cannot hold up the page."""
-    with request.call.store.insights.time_limit(PANEL_TIMEOUT_US):
+    with request.call.store.insights.time_limit(request.problems_timeout_us):
         return delayed_queues(request)
 
 

@@ -81,14 +81,17 @@ def throughput_kpi(minutes: Sequence[RunCounters]) -> Kpi:
 
 
 def wait_kpi(minutes: Sequence[RunCounters]) -> Kpi:
-    """Return the metric card for how long jobs were ready before a worker claimed them."""
+    """Return the metric card for how long jobs were ready before a worker claimed them.
+
+    That includes the wait for the queue's own rate or concurrency, so the label must not blame the workers.
+    """
     times = RunCounters.sum(minute.counts for minute in minutes[-RECENT_MINUTES:]).wait
     median = times.quantile(0.5)
     p95 = times.quantile(0.95)
     note = "no job started recently" if median is None else f"median {estimate(median)}"
     sparkline = spark([minute.wait.quantile(0.95) or 0 for minute in minutes])
     return Kpi(
-        "Wait for a worker, p95",
+        "Wait in queue, p95",
         NO_VALUE if p95 is None else estimate(p95),
         note,
         "/tasks?range=1h",
@@ -127,7 +130,7 @@ def run_charts(store: Store, period: Range, *, queue: str = "", task: str = "", 
             "{:,.10g}".format,
         ),
         chart(
-            "Run time" if durations else "Wait for a worker",
+            "Run time" if durations else "Wait in queue",
             starts,
             quantiles,
             partial(ticks_with_spacing, spacings=DURATION_TICK_SPACINGS_US),

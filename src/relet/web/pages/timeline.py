@@ -117,9 +117,9 @@ def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
 def _spans_before_attempt(
     insights: Insights, job: JobRow, since: int, ready_at: int | None, started_at: int
 ) -> Iterator[TimelineSpan]:
-    """Yield the spans before an attempt: the time in which the job was held back, and then its wait for a worker.
+    """Yield the spans before an attempt: the time in which the job was held back, and then its wait in the queue.
 
-    Only the wait for a worker counts as wait time in the metrics.
+    Only the wait in the queue counts as wait time in the metrics.
     """
     if ready_at is not None and since + _IMMEDIATE_US < ready_at <= started_at:
         yield TimelineSpan(since, ready_at, *_state_before_ready(insights, job, is_first=since == job.created_at))

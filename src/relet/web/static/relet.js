@@ -161,6 +161,7 @@
   function pause() {
     if (!light) return;
     paused = !paused;
+    light.toggleAttribute("data-paused", paused);
     if (paused) disconnect();
     else listen();
     showStatus("paused", paused ? "Paused" : "Connecting");

@@ -1,0 +1,36 @@
+"""The results of the queries about failed jobs."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class FatalStep(NamedTuple):
+    """The step whose failure made a flow fail."""
+
+    name: str
+    key: str
+    child_id: bytes | None
+    """The id of the child job that ran the step, or None for an inline step."""
+    error_kind: str
+    """The class name of the step's error."""
+    error: str
+
+
+class Obstacles(NamedTuple):
+    """The reasons for which the store would now refuse to retry or to delete a finished job."""
+
+    is_given_up: bool = False
+    """The job cannot be retried, because it is the child of a flow that no longer uses it."""
+    has_unfinished_undo: bool = False
+    """The job cannot be retried, because it is a flow whose undo has begun and has not succeeded."""
+    is_needed: bool = False
+    """The job cannot be deleted, because an unfinished job or an undo still needs it."""
+
+
+class RetryCount(NamedTuple):
+    """The number of scheduled jobs that wait for a retry."""
+
+    jobs: int
+    is_partial: bool
+    """Whether the count stopped at its limit, so that there may be more."""
