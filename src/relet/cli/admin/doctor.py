@@ -15,8 +15,8 @@ from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import resolve_settings
-from relet.errors import ReletError, SettingsError, StoreMoved, TablesMissing
-from relet.operations.doctor.engine import missing_tables_finding, schema_finding
+from relet.errors import Contended, ReletError, SettingsError, StoreMoved, TablesMissing
+from relet.operations.doctor.engine import lock_findings, missing_tables_finding, schema_finding
 from relet.operations.doctor.examine import (
     check_host,
     check_store,
@@ -36,6 +36,7 @@ from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
 from relet.settings import Settings
 from relet.settings.sources import project_dir
 from relet.store.open import open_store, sqlite_file
+from relet.store.port.store import Store
 from relet.store.schema import read_schema_state
 
 _LEVEL_MARKS = {
@@ -92,7 +93,9 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
     except ReletError as error:
         failure = to_command_error(error)
         advice = f"start it, or correct the URL (from: {settings.source('url')})"
-        if isinstance(error, SettingsError):
+        if isinstance(error, Contended):
+            advice = "end the transaction that holds the lock, and repeat the check"
+        elif isinstance(error, SettingsError):
             advice = " ".join(failure.lines[1:]).removeprefix("Next: ") or advice
         findings.append(bad("store", failure.lines[0], advice))
         status = failure.status
@@ -153,20 +156,30 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
         yield schema_finding(state)
         return
     with closing(open_store(settings.url, keys=settings.keys, listen_url=settings.listen_url)) as store:
-        if checklist:
-            yield from run_checklist(checklist, store, settings, clock)
-        else:
-            snapshot = read_snapshot(
-                store,
-                settings.url,
-                schedules=CAP,
-                alert_after_us=settings.alert_after_us,
-                project=project_dir(Path.cwd()),
-                databases=databases_of(tasks),
-            )
-            yield from check_store(store, settings, clock, snapshot, tasks)
-        if tasks:
-            yield from check_waiting(tasks, store.insights)
+        try:
+            yield from _check_contents(store, settings, clock, checklist, tasks)
+        except Contended:  # An exclusive lock blocks the reads of the checks too.
+            yield from lock_findings(store.insights)
+            raise
+
+
+def _check_contents(
+    store: Store, settings: Settings, clock: Clock, checklist: str | None, tasks: Mapping[str, AnyTask]
+) -> Findings:
+    if checklist:
+        yield from run_checklist(checklist, store, settings, clock)
+    else:
+        snapshot = read_snapshot(
+            store,
+            settings.url,
+            schedules=CAP,
+            alert_after_us=settings.alert_after_us,
+            project=project_dir(Path.cwd()),
+            databases=databases_of(tasks),
+        )
+        yield from check_store(store, settings, clock, snapshot, tasks)
+    if tasks:
+        yield from check_waiting(tasks, store.insights)
 
 
 def _print_findings(findings: Sequence[Finding], settings: Settings, out: Output) -> None:

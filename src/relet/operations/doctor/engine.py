@@ -27,6 +27,8 @@ from relet.store.db.tables import table_names, view_names
 from relet.store.external_tx import outbox, receipts
 from relet.store.external_tx.application import ApplicationDatabase
 from relet.store.external_tx.background import BackgroundConnector
+from relet.store.port.problems import TableLock
+from relet.store.port.store import Insights
 from relet.store.schema import SchemaState
 
 MAX_SKEW_US = SECOND
@@ -255,6 +257,32 @@ def _check_old_snapshot(context: DoctorInput) -> Findings:
         pid, role, age = snapshot
         message = f"a transaction of {role} has outlasted {age:,} others: vacuum cannot remove dead rows"
         yield note("transactions", message, f"end it, unless it is a backup: select pg_terminate_backend({pid})")
+
+
+def check_locks(context: DoctorInput) -> Findings:
+    """Name the PostgreSQL sessions whose locks block writes to the table of jobs."""
+    return lock_findings(context.insights)
+
+
+def lock_findings(insights: Insights) -> Findings:
+    """Yield a note for each session that blocks writes to the table of jobs. This works even if reads are blocked too.
+
+    It is only a note, because migrations and Relet's own maintenance take such locks for a moment.
+    """
+    return map(_lock_note, insights.job_table_locks())
+
+
+def _lock_note(lock: TableLock) -> Finding:
+    effect = f"{lock.mode} on {lock.table}, which blocks writes to that table, so enqueues can fail"
+    if lock.pid is None:
+        advice = "find it in pg_prepared_xacts, and commit it or roll it back"
+        return note("locks", f"a prepared transaction holds {effect}", advice)
+    age = "" if lock.open_us is None else f"in a transaction for {format_us(max(0, lock.open_us))}"
+    details = (lock.role and f"role {lock.role}", lock.application and f"application {lock.application}", age)
+    session = f"session {lock.pid} ({', '.join(filter(None, details))})"
+    verb = f"waits behind session {lock.waits_for} for" if lock.waits_for else "holds"
+    advice = f"if the lock stays, end that transaction, or roll it back with: select pg_terminate_backend({lock.pid})"
+    return note("locks", f"{session} {verb} {effect}", advice)
 
 
 def check_nodes(context: DoctorInput) -> Findings:

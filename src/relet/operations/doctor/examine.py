@@ -19,6 +19,7 @@ from relet.operations.doctor.engine import (
     check_clock,
     check_dbbackup,
     check_engine,
+    check_locks,
     check_nodes,
     check_outbox_exposure,
     check_postgres,
@@ -203,6 +204,7 @@ def _describe(row: WorkerRetention, now: int) -> str:
 CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_engine,
     check_postgres,
+    check_locks,
     check_store_exposure,
     check_outbox_exposure,
     check_alembic,

@@ -21,6 +21,26 @@ where a.datname = current_database() and a.usename is not null and a.pid <> pg_b
   and coalesce(a.backend_xmin, a.backend_xid) is not null
 order by 3 desc limit 1;
 
+-- name: engine_job_table_locks
+-- Return the sessions that hold or request a lock on the table of jobs, or on a partition, that conflicts with writes.
+-- Each is listed once, holders first. The partitions come from `pg_inherits`, because `pg_partition_tree` locks them.
+select s.pid::int8, s.role, s.application, s.name, s.mode, s.open_us,
+       case when not s.granted then (pg_blocking_pids(s.pid))[1]::int8 end
+from (select distinct on (l.pid) l.pid, l.mode, l.granted, coalesce(a.usename::text, '') as role,
+             coalesce(a.application_name, '') as application, n.nspname || '.' || c.relname as name,
+             (extract(epoch from clock_timestamp() - a.xact_start) * 1000000)::int8 as open_us
+      from pg_locks l
+          join pg_class c on c.oid = l.relation
+          join pg_namespace n on n.oid = c.relnamespace
+          left join pg_inherits i on i.inhrelid = c.oid
+          join pg_class root on root.oid = coalesce(i.inhparent, c.oid)
+          left join pg_stat_activity a on a.pid = l.pid
+      where l.locktype = 'relation' and l.database = (select d.oid from pg_database d where d.datname = current_database())
+        and l.mode in ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+        and n.nspname = :schema and root.relname = 'job'
+      order by l.pid, l.granted desc, c.relispartition) s
+order by s.granted desc, s.open_us desc nulls last limit 5;
+
 -- name: engine_public_access
 -- Return the tables and views of a schema, or of all schemas for '', that PUBLIC or a role of Supabase's Data API can
 -- reach. Row-level security keeps a role out, unless a policy admits it. This also runs through the application's ORM.
