@@ -30,7 +30,9 @@ def test_doctor_names_the_holder_of_a_lock_without_failing_strict(cli: Cli, new_
         assert f"session {holder.info.backend_pid} (role {holder.info.user}, application psql, in a" in found["found"]
         assert "holds ShareLock on relet.job," in found["found"]
         assert f"pg_terminate_backend({holder.info.backend_pid})" in found["next"]
-        assert ran.status == before.status
+        # The tests' server runs without fsync, which fails --strict by itself.
+        failing = {finding["check"] for finding in ran.json["findings"] if finding["level"] in ("warning", "bad")}
+        assert failing == {one["check"] for one in before.json["findings"] if one["level"] in ("warning", "bad")}
     assert lock_notes(before) == lock_notes(cli(*command)) == []
 
 
