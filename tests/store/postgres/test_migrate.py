@@ -123,6 +123,7 @@ def test_migration_raises_a_contention_error_if_it_never_gets_its_table_lock(url
     monkeypatch.setattr(migration, "_PAUSE_US", (10_000, 10_000))
     step = SchemaStep(newest("postgres") + 1, "wider", "alter table relet.ready add column extra text")
     monkeypatch.setattr(migration, "pending", lambda _engine, _version: [step])
+    monkeypatch.setattr(SchemaStep, "floor", property(lambda _step: 1))
     with psycopg.connect(url) as reporting:
         reporting.execute("select count(*) from relet.ready")
         with pytest.raises(Contended):
