@@ -14,24 +14,16 @@ from tempfile import TemporaryDirectory
 import pytest
 
 MAX_RERUNS = 5
-GUARANTEE_FOLDERS = (
-    *("tests/crash/", "tests/failover/", "tests/store/", "tests/move/", "tests/atomic/"),
-    *(
-        "tests/upgrade/",
-        "tests/rolling_deploy/",
-        "tests/simulation/",
-        "tests/explorer/",
-        "tests/combinations/",
-        "tests/soak/",
-    ),
+GUARANTEE_FOLDERS = re.compile(
+    r"tests/(atomic|combinations|crash|explorer|failover|move|rolling_deploy|simulation|soak|store|upgrade)/"
 )
 KILL_OR_CRASH = re.compile(rb"kill|crash", re.IGNORECASE)
 
 
 def checks_a_guarantee(test: str) -> bool:
-    """Return whether the test is in one of those folders, or in a file that mentions a kill or a crash."""
+    """Return whether the test is in one of `GUARANTEE_FOLDERS`, or in a file that mentions a kill or a crash."""
     file = test.partition("::")[0]
-    return file.startswith(GUARANTEE_FOLDERS) or bool(KILL_OR_CRASH.search(Path(file).read_bytes()))
+    return bool(GUARANTEE_FOLDERS.match(file) or KILL_OR_CRASH.search(Path(file).read_bytes()))
 
 
 def run_pytest(cache: str, *options: str) -> tuple[int, set[str]]:

@@ -1,4 +1,4 @@
-"""Carry out the requests to cancel jobs that have left their worker since."""
+"""Cancel the jobs whose run ended before their worker saw the request to cancel them."""
 
 from __future__ import annotations
 

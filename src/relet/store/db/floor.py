@@ -9,13 +9,11 @@ from collections.abc import Sequence
 
 from relet.errors import SchemaMismatch
 from relet.store.db.db_connection import Tx
-from relet.store.db.tables import SchemaStep
+from relet.store.db.tables import SchemaStep, list_names
 
 OLDEST_RELEASED_SCHEMA = 11
 SCHEMA_BY_RELEASE = {"0.2.0": 33, "0.3.0": 38, "0.4.0": 43, "0.5.0": 47, "0.6.0": 49, "0.7.0": 53, "0.8.0": 53}
 """The newest schema that each version of Relet supports. Any other version counts as the oldest release."""
-
-_MAX_WORKERS_SHOWN = 3
 
 
 def refuse_old_workers(tx: Tx, floor: int, steps: Sequence[SchemaStep]) -> None:
@@ -33,11 +31,8 @@ def refuse_old_workers(tx: Tx, floor: int, steps: Sequence[SchemaStep]) -> None:
     ]
     if not too_old:
         return
-    listed = ", ".join(too_old[:_MAX_WORKERS_SHOWN])
-    if len(too_old) > _MAX_WORKERS_SHOWN:
-        listed += f" and {len(too_old) - _MAX_WORKERS_SHOWN} more"
     raise SchemaMismatch(
         f"After this migration, only code that supports schema version {new_floor} may write to the store, but older "
-        f"workers are still running: {listed}. The migration was stopped, and they keep working. Stop them and every "
-        "other process of their version, and then run: relet migrate"
+        f"workers are still running: {list_names(too_old)}. The migration was stopped, and they keep working. Stop "
+        "them and every other process of their version, and then run: relet migrate"
     )

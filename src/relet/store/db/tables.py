@@ -170,11 +170,16 @@ def _describe_damage(engine: str, inventory: Inventory) -> str:
     return ""
 
 
-def _list_missing(names: Sequence[str]) -> str:
+def list_names(names: Sequence[str]) -> str:
+    """Join the first few names for an error message, followed by "and N more" if there are others."""
     listed = ", ".join(names[:_MAX_NAMES_SHOWN])
     if len(names) > _MAX_NAMES_SHOWN:
         listed += f" and {len(names) - _MAX_NAMES_SHOWN} more"
-    return f"{listed} {'is' if len(names) == 1 else 'are'} missing"
+    return listed
+
+
+def _list_missing(names: Sequence[str]) -> str:
+    return f"{list_names(names)} {'is' if len(names) == 1 else 'are'} missing"
 
 
 def _error(engine: str, url: str, summary: str) -> TablesMissing:
