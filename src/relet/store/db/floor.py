@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from relet.errors import SchemaMismatch
+from relet.rules.why.words import listed
 from relet.store.db.db_connection import Tx
-from relet.store.db.tables import SchemaStep, list_names
+from relet.store.db.tables import SchemaStep
 
 OLDEST_RELEASED_SCHEMA = 11
 SCHEMA_BY_RELEASE = {"0.2.0": 33, "0.3.0": 38, "0.4.0": 43, "0.5.0": 47, "0.6.0": 49, "0.7.0": 53, "0.8.0": 53}
@@ -33,6 +34,6 @@ def refuse_old_workers(tx: Tx, floor: int, steps: Sequence[SchemaStep]) -> None:
         return
     raise SchemaMismatch(
         f"After this migration, only code that supports schema version {new_floor} may write to the store, but older "
-        f"workers are still running: {list_names(too_old)}. The migration was stopped, and they keep working. Stop "
+        f"workers are still running: {listed(too_old)}. The migration was stopped, and they keep working. Stop "
         "them and every other process of their version, and then run: relet migrate"
     )

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 from relet.errors import SchemaMismatch, TablesMissing
+from relet.rules.why.words import listed
 from relet.store.db.statements import folder
 
 # ── Tables ──
@@ -33,7 +34,6 @@ _VIEW_STATEMENT = re.compile(r"^create view relet\.(\w+)", re.MULTILINE)
 _SQLITE_NO_SUCH_TABLE = re.compile(rf"no such table: (?:main\.)?{SQLITE_PREFIX}(\w+)")
 _UNDEFINED_TABLE = "42P01"
 _UNDEFINED_SCHEMA = "3F000"
-_MAX_NAMES_SHOWN = 3
 
 _CAUSE = (
     "Another program has probably dropped them, for example an Alembic or Flask-Migrate migration that was generated "
@@ -170,16 +170,8 @@ def _describe_damage(engine: str, inventory: Inventory) -> str:
     return ""
 
 
-def list_names(names: Sequence[str]) -> str:
-    """Join the first few names for an error message, followed by "and N more" if there are others."""
-    listed = ", ".join(names[:_MAX_NAMES_SHOWN])
-    if len(names) > _MAX_NAMES_SHOWN:
-        listed += f" and {len(names) - _MAX_NAMES_SHOWN} more"
-    return listed
-
-
 def _list_missing(names: Sequence[str]) -> str:
-    return f"{list_names(names)} {'is' if len(names) == 1 else 'are'} missing"
+    return f"{listed(names)} {'is' if len(names) == 1 else 'are'} missing"
 
 
 def _error(engine: str, url: str, summary: str) -> TablesMissing:
