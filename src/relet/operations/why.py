@@ -41,7 +41,11 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
     if row.state is State.DEAD:
         insights = call.store.insights
-        dead_advice = _advice_after_interruption(insights, row) or _advice_after_undo(insights, row.id)
+        dead_advice = (
+            _advice_after_interruption(insights, row)
+            or _advice_after_undo(insights, row.id)
+            or _advice_for_unused_child(insights, row)
+        )
         situation = replace(situation, dead_advice=dead_advice)
     return WhyJob(UUID(bytes=row.id), row.state, _explain_job(call.store.insights, situation))
 
@@ -73,6 +77,17 @@ def _advice_after_undo(insights: Insights, job_id: bytes) -> str:
     histories = insights.run_histories([row.child_id for row in kept if row.child_id])
     child_id = next((child_id for child_id, history in histories.items() if history.options.at_most_once), None)
     return "" if child_id is None else advice_for_kept_child(id_text(job_id), id_text(child_id))
+
+
+def _advice_for_unused_child(insights: Insights, row: JobRow) -> str:
+    """Return the advice for a child job that cannot be retried because its flow has given it up, or else ""."""
+    flow_id = options_of(row.options).flow
+    if flow_id is None or not insights.obstacles(row).is_given_up:
+        return ""
+    return (
+        "It cannot be retried, because its flow was cancelled, undone or retried from an earlier step. Check the flow: "
+        f"relet why {id_text(bytes.fromhex(flow_id))}"
+    )
 
 
 def _explain_job(insights: Insights, job: JobSituation) -> list[str]:

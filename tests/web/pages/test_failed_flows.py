@@ -140,6 +140,71 @@ def test_page_offers_exactly_the_actions_that_succeed(
             break
 
 
+def test_why_advises_no_retry_for_child_of_undone_flow(t: Harness, site: TestClient):
+    flow_id, child_id = fail_order(t, OSError("no bank"))
+    why = " ".join(site.get(f"/api/v1/jobs/{child_id}/why").json()["why"])
+    assert (f"relet why {flow_id}" in why, "relet dead retry" in why) == (True, False)
+
+
+def test_why_advises_a_retry_for_child_of_flow_that_can_continue(t: Harness, site: TestClient):
+    _, child_id = fail_order(t, NameError("a bug"))
+    assert f"relet dead retry {child_id}" in " ".join(site.get(f"/api/v1/jobs/{child_id}/why").json()["why"])
+
+
+def test_page_offers_no_retry_while_another_job_holds_the_unique_key(t: Harness, read: Read, site: TestClient):
+    @t.app.task(name="sync", retry=1, unique="{account}")
+    def sync(account: int) -> None:
+        raise OSError("no answer")
+
+    dead = sync.enqueue(1)
+    t.run_until_idle()
+    holder = sync.enqueue(1)
+    page = read(f"/jobs/{dead.id}")
+    assert re.search(f'/jobs/{holder.id}">another job</a> holds its unique key', page)
+    assert 'data-act="r">Retry<' not in page
+    assert "Retry with other arguments" in page
+    assert site.post(f"/api/v1/dead/{dead.id}/retry").status_code == 409
+    holder.cancel()
+    assert 'data-act="r">Retry<' in read(f"/jobs/{dead.id}")
+    assert site.post(f"/api/v1/dead/{dead.id}/retry").is_success
+
+
+@pytest.mark.parametrize(("ending", "expected"), [("bug", ["label"]), ("event", ["label", "paid"]), ("children", [])])
+def test_page_offers_exactly_the_steps_from_which_a_retry_succeeds(
+    t: Harness, read: Read, site: TestClient, ending: str, expected: list[str]
+):
+    @t.app.task(name="release")
+    def release(reservation: str) -> None: ...
+
+    @t.app.task(name="reserve")
+    def reserve() -> str:
+        return "r1"
+
+    @t.app.task(name="pack")
+    def pack(parcel: int) -> None: ...
+
+    @t.app.task(name="order", retry=1)
+    def order(flow: Flow) -> None:
+        flow.step(str, name="quote")
+        flow.step(reserve.call(), undo=release)
+        flow.step(str, name="label")
+        if ending == "bug":
+            raise NameError("a bug")
+        if ending == "children":
+            flow.run_all({1: pack.options(delay="1d").call(1), 2: pack.call(2)})
+        flow.wait_for("paid")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    page = read(f"/jobs/{job.id}")
+    form = "".join(re.findall(r'<select[^>]* name="step".*?</select>', page, re.DOTALL))
+    assert re.findall(r'<option value="([^"]+)"', form) == expected
+    assert ("cannot be retried from <code>reserve</code> or earlier" in page) == bool(expected)
+    for step in ("quote", "reserve", "label", *expected):
+        response = site.post(f"/api/v1/dead/{job.id}/retry-from", json={"step": step, "dry_run": True})
+        assert response.status_code == (200 if step in expected else 409), step
+
+
 def test_retrying_chip_counts_the_jobs_that_its_list_shows(t: Harness, read: Read, monkeypatch: pytest.MonkeyPatch):
     def courier() -> None:
         raise OSError("no answer")

@@ -128,6 +128,12 @@ def _key_params(job_id: bytes, task: str, stored_key: str) -> dict[str, Any]:
     return key_range(task, base_key(stored_key)) | {"job_id": job_id, "own_key": stored_key}
 
 
+def blocking_holder(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
+    """Return the job that has taken a dead job's unique key, unless it waits for that dead job. This locks nothing."""
+    runs = yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)
+    return runs[-1][0] if runs and not (yield from waits_for_dead_job(runs[0][0], job_id)) else None
+
+
 def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     """Give a dead job its unique key back, so that it can be retried. Return None on success.
 
@@ -137,9 +143,8 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     then gets the key, and all newer jobs run after it, even those that have already accepted its failure.
     """
     if not (yield from lock_free_keys([(task, key)])):
-        runs = yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)
-        if runs and not (yield from waits_for_dead_job(runs[0][0], job_id)):
-            return runs[-1][0]
+        if holder := (yield from blocking_holder(job_id, task, key)):
+            return holder
         yield from lock_keys([(task, key)])
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key

@@ -7,9 +7,12 @@ from collections.abc import Callable, Sequence
 from relet.errors import Refused
 from relet.job.job import options_of
 from relet.job.state import State
-from relet.store.db.db_connection import DbConnection
+from relet.store.db.db_connection import DbConnection, Tx, run_script
+from relet.store.dependencies.next_runs import blocking_holder
 from relet.store.flows.reading import flows_among
+from relet.store.flows.reset import resettable_steps
 from relet.store.flows.undo import refuse_child_retry, refuse_retry
+from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.jobs.deletion import unneeded
 from relet.store.port.failures import FatalStep, Obstacles, RetryCount
 from relet.store.port.rows import JobRow
@@ -46,8 +49,21 @@ class FailureReading:
             return Obstacles(
                 is_given_up=_is_refused(lambda: refuse_child_retry(tx, job.id, options_of(job.options))),
                 has_unfinished_undo=bool(flows) and _is_refused(lambda: refuse_retry(tx, flows[0])),
+                key_holder=_key_holder(tx, job),
                 is_needed=is_needed,
             )
+
+    def resettable_labels(self, flow_id: bytes) -> set[str]:
+        """Return the labels of the steps from which a retry of this flow would lose no effects."""
+        with self._db.read() as tx:
+            return {row.label for flow in flows_among(tx, [flow_id]) for row in resettable_steps(tx, flow)}
+
+
+def _key_holder(tx: Tx, job: JobRow) -> bytes | None:
+    if (key := options_of(job.options).unique) is None:
+        return None
+    holder = run_script(tx, blocking_holder(job.id, job.task, key))
+    return holder or run_script(tx, rival_of_retry(job.id, job.task, key))
 
 
 def _is_refused(check: Callable[[], None]) -> bool:

@@ -24,6 +24,8 @@ class Obstacles(NamedTuple):
     """The job cannot be retried, because it is the child of a flow that no longer uses it."""
     has_unfinished_undo: bool = False
     """The job cannot be retried, because it is a flow whose undo has begun and has not succeeded."""
+    key_holder: bytes | None = None
+    """The unfinished job that has the same unique key. Until it ends, only a retry with another key can succeed."""
     is_needed: bool = False
     """The job cannot be deleted, because an unfinished job or an undo still needs it."""
 

@@ -108,7 +108,7 @@ def load_steps_panel(request: PageRequest) -> PageData:
         "flow_rows": positioned,
         "flow_left_out": len(rows) - len(positioned),
         "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:MAX_EVENT_FORMS],
-        "flow_retry_steps": _retry_choices(flow_steps.flow, flow_steps.steps),
+        **_retry_choices(request, flow_steps.flow, flow_steps.steps),
     }
 
 
@@ -157,18 +157,22 @@ def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) 
     return f"Already {decision_of(step['result'])}{who} at {absolute(step['ended_at'], zone)}. Your answer changed nothing."
 
 
-def _retry_choices(flow: FlowInfo, steps: Sequence[StepInfo]) -> list[str]:
-    """Return the labels of the steps from which a dead or waiting flow can be retried.
+def _retry_choices(request: PageRequest, flow: FlowInfo, steps: Sequence[StepInfo]) -> PageData:
+    """Return the labels of the steps from which a dead or waiting flow can be retried, and the last from which it cannot.
 
     Child jobs that were started together appear as one choice, under the first job's label.
     """
     is_dead_or_waiting = flow.state in (State.DEAD, State.SCHEDULED)
     if not is_dead_or_waiting or flow.undo_state not in (None, State.WAITING) or flow.task.endswith(UNDO_SUFFIX):
-        return []
+        return {"flow_retry_steps": [], "flow_kept_step": ""}
     labels: dict[object, str] = {}
     for step in (step for step in steps if step.round == flow.round):
-        labels.setdefault(step.batch_id or step.label, redact(step.label))
-    return [*labels.values()][-MAX_STEP_ROWS:]
+        labels.setdefault(step.batch_id or step.label, step.label)
+    resettable = request.call.store.insights.resettable_labels(flow.id.bytes)
+    return {
+        "flow_retry_steps": [redact(label) for label in labels.values() if label in resettable][-MAX_STEP_ROWS:],
+        "flow_kept_step": next((redact(label) for label in reversed(labels.values()) if label not in resettable), ""),
+    }
 
 
 def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -> StepBar:

@@ -128,7 +128,8 @@ def _possible_actions(request: PageRequest, row: JobRow | None) -> PageData:
     obstacles = insights.obstacles(row) if row and row.state.ended else Obstacles()
     return {
         "obstacles": obstacles,
-        "can_retry": not (obstacles.is_given_up or obstacles.has_unfinished_undo),
+        "key_holder": obstacles.key_holder and id_text(obstacles.key_holder),
+        "can_retry": not (obstacles.is_given_up or obstacles.has_unfinished_undo or obstacles.key_holder),
         "can_copy": row is not None and options_of(row.options).input is None and not is_undo(insights, row),
     }
 
