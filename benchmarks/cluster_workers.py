@@ -25,7 +25,7 @@ from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.node.monitor import COMPARE_US
 from tests.support.pages import ROOT
 from tests.support.waiting import until
-from tests.upgrade.sources import RELEASES, extract
+from tests.upgrade.sources import LAST_RELEASE, extract
 
 SECONDS = 8
 
@@ -132,7 +132,7 @@ def main() -> None:
     """Print each measurement, and then the medians and their ratios."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster_workers", description=__doc__)
     parser.add_argument("--rounds", type=int, default=5, help="each takes about three minutes (default: 5)")
-    parser.add_argument("--against", default=RELEASES[max(RELEASES)], help="a commit (default: the last release)")
+    parser.add_argument("--against", default=LAST_RELEASE, help="a commit (default: the last release)")
     args = parser.parse_args()
     with TemporaryDirectory() as place:
         earlier = extract(args.against, Path(place)) or parser.error(f"this clone lacks the commit {args.against}")

@@ -1,6 +1,6 @@
 """Keeps a small store of a release, for the test that later versions open it whole: `python -m tests.upgrade.keep COMMIT`.
 
-Run it once for each schema version, when that is released. The files go to `tests/upgrade/stores`.
+Run it once for each release, after adding its commit to `RELEASES`. The files go to `tests/upgrade/stores`.
 """
 
 import gzip
@@ -16,7 +16,7 @@ import apsw
 from apsw.shell import Shell
 
 from tests.support.postgres import PostgresServer
-from tests.upgrade.sources import FIRST_WITH_RECEIPTS, extract
+from tests.upgrade.sources import FIRST_WITH_RECEIPTS, RELEASES, dump_name, extract
 
 HERE = Path(__file__).parent
 
@@ -27,18 +27,19 @@ def main(commit: str) -> None:
         source = extract(commit, folder)
         assert source is not None, f"there is no commit {commit} here"
         version = max(int(step.name[:4]) for step in source.glob("relet/store/*/[0-9]*.sql"))
+        assert RELEASES.get(commit) == version, f"first add {commit} to RELEASES, with the schema {version}"
         urls = {"sqlite": f"sqlite:///{folder}/shop.db", "postgres": server.url(server.create_database())}
         for engine, url in urls.items():
             if engine == "postgres":
                 _run(source, url, folder, "-m", "relet", "migrate")
             printed = _run(source, url, folder, str(HERE / "fill.py"))
             text = _sqlite_text(folder / "shop.db") if engine == "sqlite" else _postgres_text(server, url)
-            _keep(HERE / "stores" / f"{version:04}.{engine}.sql.gz", printed, text, folder)
+            _keep(HERE / "stores" / f"{dump_name(commit)}.{engine}.sql.gz", printed, text, folder)
         if version >= FIRST_WITH_RECEIPTS:
             printed = _run(source, f"sqlite:///{folder}/jobs.db", folder, str(HERE / "bank.py"))
             for database in ("bank", "jobs"):
                 text = _sqlite_text(folder / f"{database}.db")
-                _keep(HERE / "stores" / "bank" / f"{version:04}.{database}.sql.gz", printed, text, folder)
+                _keep(HERE / "stores" / "bank" / f"{dump_name(commit)}.{database}.sql.gz", printed, text, folder)
 
 
 def _run(source: Path, url: str, folder: Path, *arguments: str) -> str:

@@ -19,9 +19,9 @@ LISTS = tomllib.loads((HERE / "last_release.toml").read_text())
 
 
 def main(options: list[str]) -> int:
-    from tests.upgrade.sources import RELEASES
+    from tests.upgrade.sources import LAST_RELEASE
 
-    archive = subprocess.check_output(["git", "archive", RELEASES[max(RELEASES)]], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", LAST_RELEASE], cwd=ROOT)
     with TemporaryDirectory() as name:
         release = Path(name)
         subprocess.run(["tar", "-x"], input=archive, cwd=release, check=True)

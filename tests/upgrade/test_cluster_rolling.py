@@ -15,7 +15,7 @@ from relet.store.cluster.maintenance import migrate
 from tests.store.cluster.helpers import are_equal, eventually, health_when, rows
 from tests.support.pages import ROOT
 from tests.support.waiting import until
-from tests.upgrade.sources import RELEASES, sources_of
+from tests.upgrade.sources import LAST_RELEASE, sources_of
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("etcd")]
 
@@ -98,7 +98,7 @@ class Machines:
 
 
 def test_rolling_upgrade_and_rollback_refuse_no_enqueue_and_run_each_job_once(tmp_path: Path):
-    old, new = sources_of(RELEASES[max(RELEASES)]), ROOT / "src"
+    old, new = sources_of(LAST_RELEASE), ROOT / "src"
     with closing(LocalCluster(tmp_path, print)) as nodes, closing(Machines(nodes, tmp_path)) as machines:
         for node in NODES:
             nodes.start(node, ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={old}"])

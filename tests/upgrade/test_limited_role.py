@@ -8,7 +8,7 @@ import pytest
 from relet import App, Limit
 from relet.store.postgres.open import migrate_postgres
 from tests.store.postgres.test_privileges import DEFAULT_PRIVILEGES, WORKER, url_for
-from tests.upgrade.sources import RELEASES
+from tests.upgrade.sources import RELEASES, dump_name
 from tests.upgrade.test_stores import FOLDER, read_dump
 
 pytestmark = pytest.mark.slow
@@ -23,7 +23,7 @@ where pronamespace = 'relet'::regnamespace and prorettype <> 'trigger'::regtype 
 def limited_url(request, pg_url):
     """Migrate the store of a release, and provide the URL of a role that got its grants before that."""
     role = f"relet_test_{uuid4().hex[:12]}"
-    _, dump = read_dump(FOLDER / f"{request.param:04}.postgres.sql.gz")
+    _, dump = read_dump(FOLDER / f"{dump_name(request.param)}.postgres.sql.gz")
     with psycopg.connect(pg_url, autocommit=True) as owner:
         owner.execute("alter default privileges revoke execute on functions from public")
         owner.execute(dump.encode())

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from tests.support.waiting import until
-from tests.upgrade.sources import RELEASES, sources_of
+from tests.upgrade.sources import sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment
 
 pytestmark = pytest.mark.system  # The earlier release comes from git.
@@ -43,7 +43,7 @@ with psycopg.connect(os.environ["RELET_URL"], autocommit=True) as connection:
 
 
 def test_old_and_new_processes_share_keys_without_deadlocks(pg_url: str, tmp_path: Path) -> None:
-    sources = {"old": sources_of(RELEASES[49]), "new": Path(__file__).parents[2] / "src"}
+    sources = {"old": sources_of("d0c54438"), "new": Path(__file__).parents[2] / "src"}
     with psycopg.connect(pg_url, autocommit=True) as connection:
 
         def is_zero(query: bytes) -> bool:

@@ -9,7 +9,7 @@ import pytest
 from relet import App
 from tests.support.commits import committing
 from tests.support.waiting import until
-from tests.upgrade.sources import RELEASES, sources_of
+from tests.upgrade.sources import sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment
 
 pytestmark = pytest.mark.system  # The earlier release comes from git.
@@ -29,7 +29,7 @@ def test_worker_of_0_5_looks_for_a_silent_job_in_a_queue_that_no_notification_na
     url = migrated_pg_url
     with ExitStack() as stack, App(url) as app, closing(psycopg.connect(url, autocommit=True)) as admin:
         deployment = MixedDeployment(url, tmp_path, stack)
-        old = sources_of(RELEASES[47])
+        old = sources_of("c275b2a6")
         for queue in ("default", "quiet"):
             deployment.start(old, queue, "-c", WORKER_THAT_NEVER_POLLS, "worker", "-A", "shop:app", "-Q", queue)
         until(lambda: admin.execute("select count(*) from relet.session where asleep = 1").fetchone() == (2,))
