@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from relet import App, Reject
-from relet.errors import PayloadError, UniqueConflict
+from relet.errors import PayloadError, Refused, UniqueConflict
 from relet.operations.python import run_operation
 from relet.operations.rerun import run_again
 from relet.testing import Harness
@@ -92,6 +92,26 @@ def test_deleting_a_dead_letter_erases_a_refusal_that_quotes_its_corrected_argum
     t.app.dead.delete(job.id)
     assert "ann@" not in audit(t)
     assert "refused: [erased]" in audit(t)
+
+
+@pytest.mark.parametrize("owner", ["job", "dependent"])
+def test_refused_retry_leaves_no_unique_key_in_the_audit_log(t: Harness, owner: str):
+    @t.app.task(name="welcome", unique="welcome:{email}")
+    def welcome(email: str) -> None:
+        raise Reject("the template is missing")
+
+    email = "ann.o'neil@example.com"
+    if owner == "job":
+        job = welcome.enqueue(email)
+    else:
+        job = t.app.tasks["invite"].enqueue(5, "typo")
+        welcome.options(after=[job]).enqueue(email)
+    t.run_until_idle()
+    holder = welcome.enqueue(email)
+    with pytest.raises(Refused, match="unique key"):
+        t.app.dead.retry(job.id, dependents=True)
+    assert str(holder.id) in audit(t)
+    assert "neil@" not in audit(t)
 
 
 def test_dead_letters_are_counted_and_deleted_by_customer(t: Harness):
