@@ -10,7 +10,6 @@ from msgspec import structs
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Limit, Retry, RetryLater, Snooze
-from relet.errors import UsageError
 from relet.formats.moment import unix_time
 from relet.job.requirements import offers
 from relet.operations.jobs import cancel_many
@@ -157,7 +156,14 @@ def test_dashboard_stays_closed_if_its_flag_is_the_text_false(app: App, t: Harne
     assert [status("false"), status("true")] == [401, 200]
 
 
-def test_request_with_an_empty_list_is_refused(app: App, t: Harness):
-    with pytest.raises(UsageError, match="tags is empty"):
-        run_operation(app, cancel_many, queue="default", tags=[])
+def test_request_with_empty_tags_is_refused_only_if_it_would_select_all_jobs(app: App, t: Harness):
+    app.enqueue_by_name("mail", {})
+    app.enqueue_by_name("bill", {})
+    with TestClient(app.dashboard(open_to_all=True, hosts=["testserver"])) as client:
+        for path, action in (("jobs/cancel", {"dry_run": True}), ("bulk", {"verb": "cancel"})):
+            for others in ({}, {"all": True}, {"args": []}):
+                answer = client.post(f"/api/v1/{path}", json={"tags": [], **action, **others})
+                assert (answer.status_code, "tags is empty" in answer.text) == (400, True)
+        assert client.post("/api/v1/jobs/cancel", json={"tags": [], "task": "mail"}).json()["done"] == 1
+        assert client.post("/api/v1/bulk", json={"tags": [], "task": "bill", "verb": "cancel"}).json()["done"] == 1
     assert run_operation(app, cancel_many, ids=[app.enqueue_by_name("mail", {}).id], tags=[]).matched == 1
