@@ -7,6 +7,8 @@ from starlette.testclient import TestClient
 
 from relet import App, Cancel, Flow, Reject, Snooze
 from relet.errors import Refused
+from relet.operations import bulk_actions
+from relet.operations.python import run_operation
 from relet.web.site import make_site
 from tests.cli.conftest import cli
 from tests.store.beds import file_bed
@@ -180,6 +182,14 @@ def test_undo_of_a_cancel_restores_an_interrupted_job_as_a_dead_letter(shop, tim
     assert shop.app.dead.retry_all(reason="interrupted") == 1
     cancel_and_undo(shop.app)
     assert shop.work() == [1]
+
+
+def test_undo_of_a_cancel_by_id_restores_an_interrupted_job_as_a_dead_letter(shop):
+    shop.pay.enqueue(1)
+    action = run_operation(shop.app, bulk_actions.start, verb="cancel", ids=[str(shop.kill().id)])
+    assert shop.app.bulk.undo(action.id).undone == 1
+    assert shop.work() == []
+    assert [letter.reason for letter in shop.app.dead.list()] == ["interrupted"]
 
 
 @pytest.mark.parametrize("way", [*COPIES, "undo"])

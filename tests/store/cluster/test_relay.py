@@ -4,7 +4,7 @@ The contract tests, the model and `tests/store/routes/` check that it gives the 
 """
 
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from contextvars import copy_context
 from itertools import repeat
@@ -365,6 +365,25 @@ def test_server_commits_the_calls_that_have_arrived_together(bed: ClusterBed):
         server.step()
         assert list(outcomes) == [DONE] * 5
     assert bed.log.head() == head + 1
+
+
+@pytest.mark.usefixtures("patient")
+def test_server_never_declines_a_call_whose_commit_has_begun(bed: ClusterBed, monkeypatch: pytest.MonkeyPatch):
+    class ReplyThatTimesOut(Future):
+        """Ends a wait with a time limit as soon as the commit has begun."""
+
+        def result(self, timeout=None):
+            if timeout is None:
+                return super().result()
+            until(lambda: self.running() or self.done(), 10, 0.001)
+            raise TimeoutError
+
+    monkeypatch.setattr(relay_server, "Future", ReplyThatTimesOut)
+    server, job = RelayServer(bed.db(), "", Event()), new()
+    with ThreadPoolExecutor(1) as pool:
+        outcome = pool.submit(ask, server, enqueue_request(bed, job))
+        server.step()
+        assert (job_ids(bed), outcome.result()) == ([job.id], DONE)
 
 
 @pytest.mark.slow

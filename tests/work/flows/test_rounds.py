@@ -4,11 +4,12 @@ from typing import Any
 
 import pytest
 
-from relet import App, Flow, Job, Reject
+from relet import App, Context, Flow, Job, Reject
 from relet.clock import DAY
 from relet.errors import Refused
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.work.flows.conftest import BedHarness
 from tests.work.flows.queries import row, undo_job
 
 
@@ -64,6 +65,29 @@ def test_second_undo_of_a_flow_does_not_repeat_the_first(app: App, t: Harness, p
     app.dead.retry(job.id)
     t.run_until_idle()
     assert (payments.refunded, row(app, undo_job(app, job)).state) == (amounts, "succeeded")
+
+
+def test_child_gets_a_new_idempotency_key_in_each_round(app: App, bed: Bed, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(App, "_uses_override_store", False)  # Only then do children get ids as in production.
+    keys: list[str] = []
+
+    @app.task
+    def bill(ctx: Context) -> None:
+        keys.append(ctx.idempotency_key)
+
+    @app.task
+    def monthly(flow: Flow, month: int) -> None:
+        flow.run(bill.call())
+        flow.sleep("30d")
+        if month == 1:
+            flow.again(2)
+
+    with BedHarness(app, bed) as t:
+        monthly.enqueue(1)
+        t.run_until_idle()
+        assert app.jobs.delete_all(task=bill) == 1  # An id that is still taken would not be used again in any case.
+        t.run_until_idle(skip_ahead=True)
+    assert len(set(keys)) == 2
 
 
 def test_retry_of_an_undone_flow_ignores_events_sent_before_the_retry(app: App, t: Harness, payments: Payments):

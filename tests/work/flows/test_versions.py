@@ -100,6 +100,17 @@ def test_first_step_that_left_no_record_is_not_replaced(shop, first):
     assert shop.payments == [first, first]
 
 
+def test_first_step_that_left_no_record_is_not_replaced_after_a_second_crash(shop):
+    order = shop.deploy(1)
+    job = order.enqueue()
+    shop.t.crash(order, at="pay1")
+    with shop.t._store._db.write() as tx:
+        tx.many("erase_steps", [{"job_id": job.id.bytes}])
+    shop.t.crash(shop.deploy(2), at="claim")
+    assert shop.finish(job) == 1
+    assert shop.payments == [1, 1]
+
+
 def test_worker_that_dies_before_the_flow_begins_leaves_the_current_version(shop):
     order = shop.deploy(2)
     job = order.enqueue()
