@@ -85,6 +85,14 @@ def test_value_is_not_redacted_when_its_name_does_not_suggest_a_secret(name: str
         ),
         ("-----BEGIN PRIVATE KEY-----\nMIIE and cut", "-----BEGIN PRIVATE KEY-----[redacted]"),
         ("could not connect to redis://:hunter2@h:6379/0.", "could not connect to redis://:***@h:6379/0."),
+        ("curl -sSu ann:hunter2 https://shop", "curl -sSu ann:[redacted] https://shop"),
+        ("curl -uann:hunter2 --user-agent a:b", "curl -uann:[redacted] --user-agent a:b"),
+        ("['curl', '--user', 'ann:hunter 2', '-v']", "['curl', '--user', 'ann:[redacted]', '-v']"),
+        ("docker run -u 1000:1000 shop", "docker run -u 1000:1000 shop"),
+        ("AccountName=a;AccountKey=b+c==;Suffix=d", "AccountName=a;AccountKey=[redacted];Suffix=d"),
+        ("account_key=7 signature=(a, b)", "account_key=7 signature=(a, b)"),
+        ("?X-Amz-Signature=0f3a&X-Amz-Expires=60", "?X-Amz-Signature=[redacted]&X-Amz-Expires=60"),
+        ("{'pwd': 'cookie: a', 'auth': {'cookie': 1}, 'n': 2}", "{'pwd': '[redacted]', 'auth': [redacted], 'n': 2}"),
         ("nothing to hide: 3 of 4 jobs failed", "nothing to hide: 3 of 4 jobs failed"),
     ],
 )
@@ -248,7 +256,11 @@ def test_value_that_cannot_be_inspected_is_redacted_entirely() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "piece", ["password=", "a://b:", 'token:"', "x" * 50, "://", "--api-key ", "token: [", "\\", "' ", "bearer "]
+    "piece",
+    [
+        *("password=", "a://b:", 'token:"', "x" * 50, "://", "--api-key ", "token: [", "\\", "' ", "bearer "),
+        *("cookie: ", "pwd=a'", "curl -u ", "curl,-u:", "AccountKey="),
+    ],
 )
 def test_redaction_time_is_linear_in_text_length(piece: str) -> None:
     def seconds(length: int) -> float:

@@ -2,11 +2,13 @@
 
 import json
 import random
+import shlex
 import string
 import tracemalloc
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from pprint import pformat
+from subprocess import list2cmdline
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -40,9 +42,33 @@ TEXTS = (
     "postgresql://ann:{}@db/shop",
     "“ghp_{}”",
     "sk_live_{}",
+    "https://files/a?X-Amz-Expires=60&X-Amz-Signature={}",
+    "AccountName=shop;AccountKey={0}/{0}==;EndpointSuffix=net",
+    "curl -sS -u ann:{} https://shop",
     "eyJ{0}.{0}.{0}",
     "-----BEGIN PRIVATE KEY-----\n{0}\n{0}\n{0}\n-----END PRIVATE KEY-----",
 )
+ARGUMENTS = (
+    ["--password={0}"],
+    ["--password", "{0}"],
+    ["--api-key", "{0} {0}"],
+    ["PGPASSWORD={0}"],
+    ["-d", "client_secret={0}"],
+    ["-d", "a=1&token={0}&pin={0}"],
+    ["-d", '{{"password": "{0} {0}"}}'],
+    ["-H", "X-Api-Key: {0}"],
+    ["-H", "X-Api-Secret:{0}"],
+    ["-H", "Authorization: Basic {0}"],
+    ["-H", "Authorization:Basic {0}"],
+    ["-H", "Cookie:a={0}; b={0}"],
+    ["-u", "ann:{0}"],
+    ["--proxy-user", "ann:{0} {0}"],
+    ["--connection-string", "AccountName=shop;AccountKey={0}=="],
+    ["https://ann:{0}@shop/a?X-Amz-Signature={0}"],
+    ["--token="],
+    ["--verbose"],
+)
+"""Arguments of a command. All but the last two contain a secret."""
 QUOTINGS: tuple[Callable[[Any], str], ...] = (
     repr,
     ascii,
@@ -103,6 +129,17 @@ def test_secret_is_hidden_in_quoted_text(seed: int) -> None:
             once = redact(f"cannot parse {quote(value)}")
             assert not has_secret(once), quote(value)
             assert redact(once) == once
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_every_secret_of_a_command_is_hidden_in_any_order_and_quoting(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(150):
+        arguments = rng.choices(ARGUMENTS, k=rng.randint(2, 6))
+        words = ["curl", *(word.format(SECRET_LETTERS * 4) for argument in arguments for word in argument)]
+        for command in (words, shlex.join(words), list2cmdline(words)):
+            for text in (str(command), rng.choice(QUOTINGS)(command)):
+                assert not has_secret(redact(f"Command '{text}' returned non-zero exit status 22.")), text
 
 
 @pytest.mark.parametrize("seed", range(3))
