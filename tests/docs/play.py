@@ -7,6 +7,7 @@ import ast
 import asyncio
 import inspect
 import json
+import linecache
 import sys
 from contextlib import ExitStack
 from typing import Any
@@ -26,6 +27,23 @@ def play(blocks: list[dict[str, Any]], names: dict[str, Any]) -> None:
                     raise
             else:
                 assert expected is None, f"{block['page']}:{block['line']}: {expected} was not raised"
+        check_flows(block, names)
+
+
+def check_flows(block: dict[str, Any], names: dict[str, Any]) -> None:
+    """Assert that the source check finds nothing in the flows that are known after this block."""
+    values = [*names.values()]
+    apps = [value for value in values if type(value).__name__ == "App"]
+    tasks = [value for value in values if type(value).__name__ in ("Task", "AsyncTask")]
+    tasks += [task for app in apps for task in app.tasks.values()]
+    if any(task._spec.flow for task in tasks):
+        from relet.work.flows.source_check.report import find_mistakes
+
+        lines = ["\n"] * block["line"] + (block["text"] + "\n").splitlines(keepends=True)
+        linecache.cache[block["page"]] = (0, None, lines, block["page"])
+        mistakes = find_mistakes(tasks)
+        assert not mistakes, "\n".join(map(str, mistakes))
+        del linecache.cache[block["page"]]
 
 
 def run(text: str, page: str, line: int, names: dict[str, Any]) -> None:

@@ -39,6 +39,7 @@ def run(program: Program, directory: Path, pg_url: str | None = None) -> None:
         check=False,
     )
     assert done.returncode == 0, f"{program.where}\n{done.stdout}\n{done.stderr}"
+    assert "# relet: ok" not in done.stdout, f"{program.where}\n{done.stdout}"
 
 
 def _as_json(program: Program, pg_url: str | None) -> str:

@@ -38,6 +38,15 @@ def test_every_code_block_declares_its_language(page: Path) -> None:
         assert block.language in LANGUAGES - {""}, f"{block.where}: {block.language!r}"
 
 
+WRONG_FLOW = "import relet, time\n@relet.App().task\ndef order(flow: relet.Flow):\n    time.sleep(5)"
+
+
+def test_example_with_a_mistake_in_a_flow_fails(tmp_path: Path) -> None:
+    block = Block(ROOT / "README.md", 7, "python", WRONG_FLOW)
+    with pytest.raises(AssertionError, match=r"README\.md:11: in \w+\.order"):
+        run(Program(block.page, [block]), tmp_path)
+
+
 @pytest.mark.parametrize(
     ("text", "marks"),
     [("assert 1 == 2", ""), ("await nothing()", ""), ("1 == 1", "raises=KeyError"), ("{}['a']", "raises=IndexError")],

@@ -294,14 +294,18 @@ def tool_call(context: Context, run_id: str | None, key: str = "", warning: str 
     def read_key() -> str:
         state = _try_of(context)
         state.first_key_reader = state.first_key_reader or reader
-        if not isinstance(RUNNING.get(None), StepTry):
+        step = RUNNING.get(None)
+        if not isinstance(step, StepTry):
             message = "" if state.first_key_reader is reader else _SHARED_IN_JOB
         else:
             is_other_agent = _CALLING_AGENT.fits() and calling_run_id() not in (run_id, None)
             message = _SHARED_WITHOUT_CAPABILITY if is_other_agent else warning
         if message and message not in state.warnings:
             state.warnings.add(message)
-            context.log(message, level="warning")
+            if isinstance(step, StepTry):
+                step.warn_of_mistake("agent's idempotency key", message)
+            else:
+                context.log(message, level="warning")
         return key
 
     reader = object()

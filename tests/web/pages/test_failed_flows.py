@@ -227,3 +227,23 @@ def test_retrying_chip_counts_the_jobs_that_its_list_shows(t: Harness, read: Rea
     assert "Found 2 jobs" in read("/jobs?q=retrying:true")
     monkeypatch.setattr(jobs_page, "MAX_EXAMINED_RETRIES", 2)
     assert re.search(r"retrying [12]\+ ", words(read("/jobs")))
+
+
+@pytest.mark.parametrize("earlier_lines", [0, 600])
+def test_warning_about_a_flows_code_stands_beside_its_outcome(t: Harness, read: Read, earlier_lines: int):
+    @t.app.task(name="review")
+    def review(flow: Flow) -> None:
+        for _ in range(earlier_lines):
+            flow.log("working")
+        flow.log("the task's own warning", level="warning", detail=1)
+        for attempt in range(2):
+            flow.wait_for("password=hunter2", key=attempt)
+
+    job = review.enqueue()
+    t.app.emit("password=hunter2")
+    t.run_until_idle()
+    head = read(f"/jobs/{job.id}").partition('data-live="facts"')[2].partition("</section>")[0]
+    assert "succeeded" in head.lower()
+    assert (head.count("Warning."), head.count("One event")) == (1, 1)
+    assert "own warning" not in head
+    assert "hunter2" not in head

@@ -150,9 +150,10 @@ class Undo:
         """
         for row in rows:
             if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
-                self._flow.run.warn(
+                self._flow.run.warn_of_mistake(
+                    "final child flow",
                     f"The child flow {row.label} (job {id_text(row.child_id)}) has succeeded, so its steps are not "
-                    "undone. To reverse a child flow together with its parent, pass undo= to flow.run."
+                    "undone. To reverse a child flow together with its parent, pass undo= to flow.run.",
                 )
 
     def _is_final_flow(self, row: StepRow) -> bool:
@@ -177,7 +178,7 @@ class Undo:
                     try:
                         store.undo_dead(job_id, self._flow.run.claim.task)
                     except UniqueConflict as conflict:
-                        self._flow.run.warn(str(conflict))
+                        self._flow.run.warn_of_mistake("child flow not undone", str(conflict))
 
     async def _undo(self, row: StepRow) -> None:
         result = await self._result(row)
