@@ -68,3 +68,28 @@ def test_batch_callback_can_be_set_to_run_despite_a_cancelled_dependency(app: Ap
         batch.add(load.call())
     parent.cancel()
     assert work_off(app) == 2
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(
+    ("adds", "enqueues", "warns"), [(False, True, True), (True, True, False), (False, False, False)]
+)
+def test_block_that_ends_empty_after_a_direct_enqueue_warns(
+    app: App, load: Task, caplog: pytest.LogCaptureFixture, monkeypatch, is_async, adds, enqueues, warns
+) -> None:
+    monkeypatch.setattr("relet.contrib.pytest_plugin.SESSIONS", [])  # Under pytest, the summary gets it instead.
+
+    async def fill() -> None:
+        async with app.batch() as batch:
+            batch.add_many([load.call()] * adds)
+            _ = enqueues and await load.aenqueue()
+
+    load.enqueue()
+    if is_async:
+        asyncio.run(fill())
+    else:
+        with app.batch() as batch:
+            batch.add_many([load.call()] * adds)
+            _ = enqueues and load.enqueue()
+
+    assert caplog.text.count("Write batch.add(task.call(…))") == warns

@@ -146,3 +146,18 @@ def test_missing_worker_names_the_store(tmp_path: Path) -> None:
 def test_large_value_names_the_setting(app: App) -> None:
     with pytest.raises(PayloadError, match="max_payload"):
         app.enqueue_by_name("mail", {"text": "x" * 300_000})
+
+
+def test_first_guesses_get_errors_that_say_what_to_write(app: App) -> None:
+    mail = app.task(name="mail")(lambda: None)
+    with relet_test(app) as t:
+        with pytest.raises(AttributeError, match=r"write app\.emit\(name, value\)"):
+            mail.enqueue().signal("approved")
+        with pytest.raises(AttributeError, match=r"write t\.run_until_idle\(\)"):
+            t.drain()
+        with pytest.raises(UsageError, match=r"Write limits=\[Limit"):
+            app.task(name="limited", limits=Limit("api", concurrency=1))(lambda: None)
+        for call in (mail.options, app.jobs.list):
+            with pytest.raises(UsageError, match=r'tags=\{"plan": "pro"\}'):
+                call(tags=["a"])
+        assert mail.options(tags=[]).enqueue().info().tags == {}

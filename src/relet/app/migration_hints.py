@@ -50,6 +50,7 @@ _JOB_ADVICE = {
     "revoke abort": "job.cancel()",
     "status get_status successful failed": "job.state",
     "reschedule": "app.jobs.snooze(job.id, until)",
+    "signal send send_event emit": "app.emit(name, value), with the job's own id or data in the name that it waits for",
     "ready": "job.state.ended",
     "task_id job_id message_id": "job.id",
 }
@@ -146,7 +147,7 @@ class _Missing:
         raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {relet_equivalent}", name="")
 
 
-class _AdviceBase:
+class AdviceBase:
     """A base class that helps users who call a method from another job queue, such as Celery.
 
     The call raises an AttributeError that says what to use in Relet. A subclass passes `table`, which maps each method
@@ -165,19 +166,19 @@ class _AdviceBase:
         return [name for name in super().__dir__() if hasattr(type(self), name) or hasattr(self, name)]
 
 
-class TaskAdvice(_AdviceBase, table=_TASK_ADVICE):
+class TaskAdvice(AdviceBase, table=_TASK_ADVICE):
     """Makes the task methods of other job queues, such as Celery's `delay`, raise an error that shows the Relet way."""
 
     __slots__ = ()
 
 
-class AppAdvice(_AdviceBase, table=_APP_ADVICE):
+class AppAdvice(AdviceBase, table=_APP_ADVICE):
     """Makes the app methods of other job queues, such as `send_task`, raise an error that shows the Relet way."""
 
     __slots__ = ()
 
 
-class ChainAdvice(_AdviceBase, table=_CHAIN_ADVICE):
+class ChainAdvice(AdviceBase, table=_CHAIN_ADVICE):
     """Helps users coming from Celery: a call such as `chain(...).delay()` raises an error that says what to use
     instead.
     """
@@ -185,7 +186,7 @@ class ChainAdvice(_AdviceBase, table=_CHAIN_ADVICE):
     __slots__ = ()
 
 
-class JobAdvice(_AdviceBase, table=_JOB_ADVICE):
+class JobAdvice(AdviceBase, table=_JOB_ADVICE):
     """A mixin for users who come from other job queues.
 
     Using a method such as Celery's `get` on a job raises an error that names Relet's equivalent.

@@ -9,7 +9,9 @@ names are equal only if their bytes are.
 from __future__ import annotations
 
 import unicodedata
+from collections.abc import Iterable, Mapping
 
+from relet.errors import UsageError
 from relet.formats.field_errors import field_error
 from relet.formats.textsafe import shown
 
@@ -59,6 +61,13 @@ def label_name(text: str) -> str:
 def tag_text(text: str) -> str:
     """Validate and return the key or the value of a job's tag. Raises `UsageError`."""
     return checked_name("tag", text, LABEL_BYTES)
+
+
+def tag_items(tags: Mapping[str, str]) -> Iterable[tuple[str, str]]:
+    """Return the keys and values of the argument `tags`. Raises `UsageError` for a list or a single text."""
+    if tags and not hasattr(tags, "items"):
+        raise UsageError('tags must be a dictionary of names and values. Write, for example, tags={"plan": "pro"}.')
+    return tags.items() if tags else ()
 
 
 def unique_key(text: str) -> str:
