@@ -49,7 +49,7 @@ def _run(seed: int, jobs: int) -> dict[str, Any]:
         with rack(place) as machines:
             record |= Trial(machines, place, seed, say).run(jobs)
         record["holds"] = record["copies_equal"] and not (
-            record["lost"] or record["settled_twice"] or record["stalled"]
+            record["lost"] or record["settled_twice"] or record["claims_started_twice"] or record["stalled"]
         )
     except AssertionError:  # the cluster did not recover
         traceback.print_exc()

@@ -2,10 +2,12 @@
 
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
+from resource import RLIM_INFINITY, RLIMIT_FSIZE
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
 import apsw
+import psutil
 
 from tests.soak.cluster.machines import Machine, read
 from tests.soak.cluster.tasks import note
@@ -37,6 +39,22 @@ def partition(victim: Machine, _others: list[Machine]) -> Iterator[None]:
     victim.unplug()
     yield
     victim.plug()
+
+
+@contextmanager
+def full_disk(victim: Machine, _others: list[Machine]) -> Iterator[None]:
+    """Make the writes to the replica fail, through a limit on the size of files.
+
+    etcd goes on, as it does in the space that it has reserved on a real disk. The producer must still write its ledger.
+    """
+    for process in victim.processes():
+        with suppress(psutil.NoSuchProcess):
+            if process.name() != "etcd" and "tests.soak.cluster.tasks" not in process.cmdline():
+                process.rlimit(RLIMIT_FSIZE, (4096, RLIM_INFINITY))
+    yield
+    for process in victim.processes():
+        with suppress(psutil.NoSuchProcess):
+            process.rlimit(RLIMIT_FSIZE, (RLIM_INFINITY, RLIM_INFINITY))
 
 
 @contextmanager
@@ -84,4 +102,4 @@ def _forget_unsynced(machine: Machine) -> None:
     earlier.unlink()
 
 
-FAULTS = (etcd_killed, machine_killed, freeze, partition, lost_disk, power_cut)
+FAULTS = (etcd_killed, machine_killed, freeze, partition, full_disk, lost_disk, power_cut)

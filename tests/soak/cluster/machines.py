@@ -61,9 +61,12 @@ class Machine:
             command = [*self._enter, *alone, sys.executable, "-m", "relet", "up"]
             self._process = subprocess.Popen(command, cwd=self.home, env=self._env, stdout=log, stderr=log)
 
+    def processes(self) -> list[psutil.Process]:
+        return psutil.Process(self._process.pid).children(recursive=True) if self._process else []
+
     def signal(self, number: int, only: str = "") -> list[psutil.Process]:
         """Send a signal to all processes of the machine, or to the processes named `only`."""
-        found = psutil.Process(self._process.pid).children(recursive=True) if self._process else []
+        found = self.processes()
         for process in found:
             with suppress(psutil.NoSuchProcess):
                 if only in ("", process.name()):

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from relet import App, Context, Flow, RetryLater
 from relet.errors import StoreError
@@ -29,7 +29,8 @@ def work(ctx: Context, number: int, padding: str = "") -> None:
     if number % 10 == 9 and ctx.attempt == 1:
         ctx.log("The first attempt fails.")
         raise RetryLater(0.1)
-    note(Path("../runs"), number)
+    # The name of an empty file records the run, because a simulated full disk would refuse a line in a ledger.
+    Path(f"../runs/{number}-{ctx.epoch}-{ctx.attempt}-{uuid4().hex}").touch()
     ctx.progress(50)
     time.sleep(number % 7 / 20)
     if number % WITH_EFFECT == 0:

@@ -37,6 +37,7 @@ class Trial:
         self._longest_healthy_call = 0.0
 
     def run(self, jobs: int) -> dict[str, Any]:
+        (self._place / "runs").mkdir()
         assert self._machines[0].relet("cluster", "init", *ADDRESSES)
         for machine in self._machines[1:]:
             shutil.copy(self._file, machine.home)
@@ -120,7 +121,8 @@ class Trial:
     def _verdict(self) -> dict[str, Any]:
         compared = self._machines[0].relet("cluster", "compare")
         jobs = {UUID(job_id).bytes: int(number) for number, job_id, *_ in self._ledger("acknowledged", self._machines)}
-        runs = Counter(int(number) for (number,) in lines(self._place / "runs"))
+        starts = [tuple(file.name.split("-")[:3]) for file in (self._place / "runs").iterdir()]
+        runs = Counter(int(number) for number, _claim, _attempt in starts)
         lost = set(jobs.values()) - set(runs)
         twice = {jobs[job_id] for job_id, ends in Counter(end[0] for end in self._ends).items() if ends > 1}
         for machine in self._machines:
@@ -138,6 +140,7 @@ class Trial:
             "entries_dropped_by_power_cuts": sum(int(count) for (count,) in lines(self._place / "forgotten")),
             "lost": len(lost),
             "settled_twice": len(twice),
+            "claims_started_twice": len(starts) - len(set(starts)),
             "copies_equal": bool(compared and compared["is_equal"]) and not self._repairs(),
             "pauses": self._pauses,
             "longest_healthy_call": round(self._longest_healthy_call, 1),
