@@ -1,7 +1,7 @@
 """Celery's own worker and Beat under Relet's loader. `test_running.py` covers the features of tasks."""
 
 import signal
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from threading import Thread
 
 import celery
@@ -14,6 +14,8 @@ from relet.errors import UsageError
 from relet.store.schema import bring_up_to_date
 from relet.web.pages.page import ROOT
 from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
+from tests.store.helpers import Worker
+from tests.support.proxy import PostgresProxy
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
@@ -501,3 +503,41 @@ def test_task_and_worker_outlast_a_store_outage(tmp_path, own_pg):
         assert value(result) == 2
         assert ask(shop, "ping") == {"ok": "pong"}
         assert shop.events().count("waiting go") == 1
+
+
+PAUSE_BEFORE_MAILBOX = """
+from celery.worker.pidbox import Pidbox
+
+def start_when_told(mailbox, consumer, start=Pidbox.start):
+    record("connected")
+    while not Path("go").exists():
+        time.sleep(0.01)
+    start(mailbox, consumer)
+
+Pidbox.start = start_when_told
+"""
+
+
+def test_worker_outlasts_an_outage_that_begins_while_it_starts(tmp_path, migrated_pg_url):
+    with PostgresProxy(migrated_pg_url) as proxy, deployed(tmp_path, migrated_pg_url, has_loader=True) as shop:
+        shop.extend(PAUSE_BEFORE_MAILBOX)
+        with shop.worker("-n", NODE, RELET_URL=proxy.url) as worker:
+            shop.await_event("connected")
+            proxy.refuse()
+            (shop.path / "go").touch()
+            until(lambda: "worker_ready" in shop.events() or worker.poll() is not None)
+            assert worker.poll() is None
+            proxy.restore()
+
+            assert value(shop.tasks.add.delay(1, 2)) == 3
+            # The mailbox takes commands only from its first poll after the outage.
+            assert until(lambda: shop.celery.control.ping([NODE])) == [{NODE: {"ok": "pong"}}]
+
+
+def test_relet_worker_for_all_queues_does_not_count_as_a_user_of_the_mailbox(small_shop):
+    with closing(small_shop.relet.open_store()) as store:
+        Worker(store, queues=(), tasks=["other"])
+    with small_shop.worker():
+        small_shop.await_event("worker_ready")
+
+    assert "already using this process mailbox" not in small_shop.log()
