@@ -108,7 +108,7 @@ WRONG = {
             row.save()  # finds effect
         send_mail("Hello")  # finds effect
         EmailMessage().send()  # finds effect
-        cache.incr("orders")  # finds effect
+        cache.set("orders", 1)  # finds effect
         http.post("/orders")  # finds effect
         http.request("PUT", "/orders")  # finds effect
         subprocess.run(["true"])  # finds effect
@@ -118,6 +118,24 @@ WRONG = {
         with Session() as session:
             session.commit()  # finds effect
         flow.sleep("1d")
+    """,
+    "comment_on_its_own_line": """
+        # relet: ok
+        charge(n)  # finds direct_call
+        flow.sleep("1d")
+    """,
+    "helpers_with_several_exits": """
+        def welcome(user):
+            if not user:
+                return
+            send_mail("Hello")  # finds effect
+        def pay():
+            if http.post("/pay"):  # finds effect
+                return True
+            return False
+        welcome(n)
+        if pay():
+            flow.sleep("1d")
     """,
     "imports_inside": """
         import requests as client
@@ -301,6 +319,48 @@ RIGHT = {
         http.request("GET", "/rates")
         flow.wait_for(f"paid:{row.id}")
     """,
+    "effect_on_a_helpers_way_out": """
+        def is_approved():
+            if flow.wait_for("approved", timeout="1d"):
+                return True
+            send_mail("Expired")
+            return False
+        if not is_approved():
+            return
+        flow.step(charge.call())
+    """,
+    "call_that_a_branch_chooses": """
+        def call_for(kind):
+            if kind == "charge":
+                return charge.call()
+            return ship.call()
+        flow.step(call_for("charge"))
+        flow.step(call_for("ship"))
+        for kind in ("charge", "ship"):
+            if kind == "charge":
+                call = charge.call()
+            else:
+                call = ship.call()
+            flow.start(call)
+    """,
+    "clock_as_a_default": """
+        def is_weekend(at=None):
+            if at is None:
+                at = timezone.now()
+            return at.weekday() > 4
+        if is_weekend(flow.now()):
+            flow.sleep("2d")
+    """,
+    "cached_read_with_retries": """
+        def rates():
+            for attempt in range(3):
+                if (value := cache.get("rates")) is None:
+                    cache.set("rates", http.get("/rates"))
+                time.sleep(0.1 * 2**attempt)
+        rates()
+        charge.options(**n).enqueue()
+        flow.sleep("1d")
+    """,
     "helper_with_a_flag": """
         def prepare(row, *, commit=False):
             if commit:
@@ -419,7 +479,7 @@ RIGHT = {
             send_mail("Hello")
         charge(
             n
-        )  # noqa  # relet: ok, it only computes
+        )  # noqa relet: ok, it only computes
         welcome()  # relet: ok
         notify()
         flow.sleep("1d")

@@ -11,6 +11,7 @@ import builtins
 import sys
 import sysconfig
 from collections import ChainMap
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from inspect import getattr_static
@@ -63,6 +64,16 @@ class Value:
 
 
 UNKNOWN = Value()
+
+
+def one_of(values: Sequence[Value]) -> Value:
+    """Return what is certain about an expression that may have any of these values."""
+    if len(set(values)) < 2:
+        return values[0] if values else UNKNOWN
+    kinds = {(value.name, id(value.obj), id(value.owner and value.owner.obj), id(value.closure)) for value in values}
+    fields = next((value.fields for value in values if value.fields), None)
+    common = values[0] if len(kinds) == 1 else Value(fields=fields)
+    return replace(common, origin=values[0].origin if all(value.origin for value in values) else None)
 
 
 def is_a(obj: object, kind: Any) -> bool:

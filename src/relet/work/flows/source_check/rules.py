@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 _MODEL = r"django\.db\.models\.base\.Model"
 _QUERY = r"(objects|all\(\)|filter\(\)|exclude\(\)|using\(\))"
+_CACHE = r"(django\.utils\.connection\.ConnectionProxy|redis\.[\w.]+)\(\)"
 _OUTSIDE = "runs outside a step, so"
 _CHANGES = "gives another value when the flow resumes, and"
 
@@ -34,7 +35,7 @@ class Rule(Enum):
         rf"{_MODEL}\b.*\.a?(save|delete|create|bulk_create|bulk_update|update_or_create)",
         rf"{_MODEL}\b.*\.{_QUERY}\.a?update",
         r"django\.core\.mail\.(send_\w+|mail_\w+|.*\.send)",
-        r"(django\.utils\.connection\.ConnectionProxy|redis\.[\w.]+)\(\)\.a?(set|add|delete|incr|decr|publish)",
+        rf"{_CACHE}\.a?(set|add|delete|incr|decr|publish)",
         r"(requests|httpx|aiohttp)(\.\w+)*(\(\))?\.(post|put|patch|delete)",
         r"sqlalchemy\..*\.(commit|begin\(\)\.add)",
         r"celery\..*\.(delay|apply_async|send_task)",
@@ -44,12 +45,12 @@ class Rule(Enum):
         r"shutil\.(copy\w*|move|rmtree)|pathlib\..*\.(write_\w+|unlink)|_?io\.open\(\)\.write\w*",
     )
     CHANGING_VALUE = (
-        f"{_CHANGES} a key or a later step depends on it. Use flow.now(), or call it in a step.",
+        f"{_CHANGES} a key or a later step depends on it. Call it in a step. For the time, use flow.now().",
         r"time\.(time|monotonic|perf_counter)(_ns)?|datetime\.date(time)?\.(now|utcnow|today)",
         r"django\.utils\.(timezone\.(now|localdate|localtime)|crypto\.get_random_string)",
         r"uuid\.uuid[147]|random\.[a-z]\w+|secrets\.(token_\w+|randbelow)",
     )
-    CHANGING_BRANCH = (f"{_CHANGES} it decides the flow's path. Use flow.now(), or call it in a step.",)
+    CHANGING_BRANCH = (f"{_CHANGES} it decides the flow's path. Call it in a step. For the time, use flow.now().",)
     DROPPED_CALL = (
         "only describes a job, and nothing runs it. Pass task.call(…) to flow.step, flow.run or flow.start.",
         r"task(\.options\(\))*\.(call|options)",
@@ -83,6 +84,7 @@ FLOW_METHOD = re.compile(
 )
 MODEL_LOOKUP = re.compile(rf"{_MODEL}\.objects\.(?!.*values)(.*\.)?a?(get|first|last)")
 """The calls that return an instance of a Django model."""
+CACHE_CALL = re.compile(rf"{_CACHE}\.a?(?P<method>get|set)")
 HARMLESS_CALL = re.compile(r"flow\.(log|progress|under)|logging\..*|functools\.partial")
 """The calls that raise none of the application's errors."""
 
