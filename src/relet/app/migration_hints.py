@@ -50,7 +50,7 @@ _JOB_ADVICE = {
     "revoke abort": "job.cancel()",
     "status get_status successful failed": "job.state",
     "reschedule": "app.jobs.snooze(job.id, until)",
-    "signal send send_event emit": "app.emit(name, value), with the job's own id or data in the name that it waits for",
+    "signal send send_event emit": "app.emit(name, value), which a flow receives with flow.wait_for(name)",
     "ready": "job.state.ended",
     "task_id job_id message_id": "job.id",
 }
