@@ -72,7 +72,27 @@ def sleeping_flow(app: App) -> str:
     return str(job.id)
 
 
+def waiting_flow(app: App) -> str:
+    """Create a flow that waits for an event, and return its id. It is the only flow that does so."""
+
+    @app.task(name="approval")
+    def approval(flow: Flow) -> None:
+        flow.wait_for("approved", timeout="1d")
+
+    app.jobs.cancel(task="approval")
+    job = approval.enqueue()
+    work_off(app)
+    return str(job.id)
+
+
 DEAD = (
+    OperationCase(
+        "flows.extend",
+        lambda app, _: app.flows.extend("2d", task="approval"),
+        "flows extend 2d --task approval",
+        ("POST", "/flows/extend", {"until": "2d", "task": "approval"}),
+        waiting_flow,
+    ),
     OperationCase(
         "flows.skip",
         lambda app, one: app.flows.skip(one, "sleep"),

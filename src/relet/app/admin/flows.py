@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from relet.app.tasks.task import AnyTask
+from relet.formats.duration import Duration
 from relet.operations import flows
 from relet.operations.python import OperationApp, iterate_items, run_operation
 from relet.records.flows import FlowInfo, FlowSteps
 
 
 class Flows:
-    """Use `app.flows` to inspect durable workflows (flows), send them events, and wake them early from a sleep."""
+    """Use `app.flows` to inspect durable workflows (flows), send them events, and shorten or extend their waits."""
 
     def __init__(self, app: OperationApp) -> None:
         self._app = app
@@ -66,6 +68,18 @@ class Flows:
         Raises NotFound if the workflow does not exist, or has no step with this label.
         """
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
+
+    def extend(self, until: datetime | Duration, *, task: AnyTask | str | None = None, by: str = "") -> int:
+        """Give the flows that wait for an event more time, and return the number of flows that now wait longer.
+
+        No open `flow.wait_for`, `flow.first` or `flow.each` then times out before `until`, which is a datetime or a
+        duration from now. That includes a wait whose timeout has passed while no worker ran, so a late event still
+        counts. `task` selects the flows of one task.
+
+        This never shortens a wait. It does not move sleeps, deadlines, the `expires` of child jobs, skipped waits, or
+        waits that begin later.
+        """
+        return run_operation(self._app, flows.extend, by, until=until, task=getattr(task, "name", task)).done
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
         """Send an event, such as a manual approval, to the workflows that wait for it, and record it in the audit log.

@@ -1,4 +1,4 @@
-"""Store the flow steps that wait for events, decide which of several awaited events came first, and end waits early.
+"""Store the flow steps that wait for events, decide which of several awaited events came first, and change timeouts.
 
 `delivery.py` describes how events are ordered, and the order in which the waiting steps are locked.
 """
@@ -100,7 +100,7 @@ def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
     return step_of(tx.each("step_one", [earliest])[0])
 
 
-# ── Ending a wait early ──
+# ── Changing when a wait ends ──
 
 
 def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
@@ -127,6 +127,16 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
     if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
         raise Refused(f"The step {row.label} has already ended, so it cannot be skipped. Nothing was changed.")
     return row
+
+
+def extend_waits(tx: Tx, job_ids: Sequence[bytes], until: int) -> int:
+    """Let no open wait of these flows time out before `until`. Return the number of flows that now wait longer.
+
+    Each flow still wakes at its old timeout, and is then suspended again.
+    """
+    waits = sorted(tx.each("wait_open", [{"job_id": job_id} for job_id in job_ids]))
+    changed = tx.many("wait_extend", [step_key_params(wait) | {"due_at": until} for wait in waits])
+    return len({wait[0] for wait, count in zip(waits, changed, strict=True) if count})
 
 
 def closed_breakers(insights: Insights, rows: Iterable[StepRow]) -> set[str]:

@@ -30,7 +30,7 @@ from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
 from relet.store.flows.rounds import begin_next_round, earlier_mailboxes, inherit_cursors, share_events
 from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
-from relet.store.flows.waits import assign_positions, keep_earliest_event, skip_step
+from relet.store.flows.waits import assign_positions, extend_waits, keep_earliest_event, skip_step
 from relet.store.jobs.enqueue import enqueue_in, lock_keys_ahead
 from relet.store.jobs.flow_jobs import abandon_records, ensure_rerun, has_unread_events, start_job
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
@@ -261,6 +261,12 @@ class FlowMethods(EventRetentionMethods, ABC):
         with suppress(Exception):
             self._write_selected(wake_flows, Selection(MAX_WAITS_ANSWERED))
         return row
+
+    @retry_transient
+    def extend_waits(self, job_ids: Sequence[bytes], until: int) -> int:
+        """Let no open wait for an event of these flows time out before `until`. Return the number of changed flows."""
+        with self._db.write() as tx:
+            return extend_waits(tx, job_ids, until)
 
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
         """Clean up one page of flows on behalf of workers that run an older Relet (schema version 17).

@@ -1,10 +1,23 @@
--- Skip a sleep, and retry a flow from a chosen step. See `flows/waits.py` and `flows/reset.py`.
+-- Skip a sleep, extend a wait, and retry a flow from a chosen step. See `flows/waits.py` and `flows/reset.py`.
 
 -- name: step_skip
 -- Make an open sleep or wait due now. `Pending.WAKE` wakes the flow, also if it is leaving its worker at this moment.
 update relet.step
 set due_at = case when due_at < relet.now_us() then due_at else relet.now_us() end, pending = Pending.WAKE, said_by = :by
 where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open';
+
+-- name: wait_open
+-- tags: bulk
+-- Return the open waits for events in a flow's current round, unless the flow is being undone.
+select s.job_id, s.round, s.name, s.key from relet.flow f join relet.step s on s.job_id = f.job_id and s.round = f.round
+where f.job_id = :job_id and f.released = Undo.HELD and s.kind = 'wait' and s.state = 'open';
+
+-- name: wait_extend
+-- Postpone the timeout of a wait, unless an operator has skipped it. `Pending.LOOKUP` lets the wait take an event that came
+-- after its old timeout.
+update relet.step set due_at = :due_at, pending = Pending.LOOKUP
+where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open' and due_at < :due_at
+  and said_by = '';
 
 -- name: step_keep_reset
 -- Store the inactive form of a record. `:n` is 1 if the step has succeeded, and so needs a new idempotency key.
