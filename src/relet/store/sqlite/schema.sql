@@ -549,6 +549,7 @@ create table relet_step (
     defect integer,                     -- As in `dead`, or 2 for an interrupted child job with `at_most_once`.
     event_position integer,             -- A wait takes only an event with a higher `position`.
     generation integer,                 -- How often the step was reset after it had succeeded.
+    naming integer,                     -- 1 if `name` was given, 2 if it is a function's. Null from older workers.
     primary key (job_id, round, name, key)
 ) without rowid, strict;
 create index relet_step_waits on relet_step (name) where kind = 'wait' and state = 'open';

@@ -19,7 +19,7 @@ from relet.app.tasks.task import Call
 from relet.errors import Refused, UniqueConflict, UsageError
 from relet.formats.textsafe import storable
 from relet.job.job import NewBatch, NewJob
-from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
+from relet.job.steps import START_PREFIX, StepKind, StepRow, StepState, key_wait_reason
 from relet.runtime.clock import SECOND, derived_id, time_of_id
 from relet.store.external_tx.django_tenants import InTenantThread
 from relet.store.port.flows import StepRecord, WriteMode
@@ -29,13 +29,6 @@ from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
 MAX_RETRY_DELAY_US = 60 * SECOND
 """The longest delay before retrying an enqueue that was refused because the queue is closed or the unique
 key is taken.
-"""
-
-START_PREFIX = "start:"
-"""The prefix of the step name under which a `flow.start` call is saved.
-
-`flow.start` saves a job's id, whereas `flow.run` saves a job's result. The prefix keeps one from being mistaken for the
-other.
 """
 
 
@@ -58,7 +51,8 @@ async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str)
     """
     with flow.waiter:
         task = flow.step_factory.call(call).task
-        row, _ = await flow.get_row(StepKind.STEP, START_PREFIX + name_of(task.fn, name), key)
+        step_name = START_PREFIX + name_of(task.fn, name)
+        row, _ = await flow.get_row(StepKind.STEP, step_name, key, task.name, is_named=name is not None)
         if row.state is StepState.OPEN:
             row = replace(row, task=task.name)
             await _retry_enqueue(flow, [row], partial(_write_started, flow, row, call))

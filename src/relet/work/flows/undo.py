@@ -192,18 +192,18 @@ class Undo:
             if unknown := unknown_in_arguments(task._codec, task._codec.as_first_argument(result)):
                 await wait_for_newer_code(self._flow, f"{unknown} in the result of {row.label}")
             raise
-        name = name_of(task.fn, None)
         if queue_option(task):
-            (undone,) = await self._flow.run_jobs([(row.label, call)], name)
+            (undone,) = await self._flow.run_jobs([(row.label, call)], None)
         else:
-            undone = await self._step(self._flow.step_factory.work_for_call(call), name, row.label)
+            name = self._flow.journal.saved_name(name_of(task.fn, None), row.label, task.name)
+            undone = await self._step(self._flow.step_factory.work_for_call(call), name, row.label, is_named=False)
         if undone.state is StepState.FAILED and undone.error_kind != "Cancel":
             self._failed.append(undone)
 
-    async def _step(self, work: StepWork, name: str, key: str) -> StepRow:
+    async def _step(self, work: StepWork, name: str, key: str, *, is_named: bool) -> StepRow:
         # Ignore the exception, because the step's stored row, which is returned below, records the failure.
         with suppress(StepFailed, JobFailed, JobCancelled, Cancel, PayloadError):
-            await run_step(self._flow, work, name, key)
+            await run_step(self._flow, work, name, key, is_named=is_named)
         return self._flow.journal.rows[name, key]
 
     async def _result(self, row: StepRow) -> str | None:
@@ -244,7 +244,7 @@ class Undo:
             raise
         work = self._flow.step_factory.work_for_call(call)
         work = replace(work, idempotency_key=key, repeats_job_id=row.child_id or row.job_id)
-        repeated = await self._step(work, "repeat", row.label)
+        repeated = await self._step(work, "repeat", row.label, is_named=True)
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
             self._failed.append(repeated)
         return repeated.value

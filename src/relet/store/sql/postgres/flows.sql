@@ -11,16 +11,16 @@ where r.session_id = w.session_id and r.epoch = w.epoch;
 
 -- name: step_write
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
-                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect)
+                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming)
 select w.job_id, w.round, w.name, w.key, w.seq, w.kind, w.state, w.started_at, nullif(w.ended_at, 0), nullif(w.due_at, 0),
        w.tries, w.doubt, w.task, w.args, w.undo, nullif(w.child_id, w.job_id), nullif(w.batch_id, w.job_id), w.value,
-       w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0)
+       w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :kind_texts, :state_texts,
             :started_at_integers, :ended_at_integers, :due_at_integers, :tries_integers, :doubt_integers, :task_texts,
             :args_texts, :undo_texts, :child_ids, :batch_ids, :value_texts, :error_kind_texts, :error_texts, :stack_texts,
-            :pending_integers, :result_no_integers, :defect_integers)
+            :pending_integers, :result_no_integers, :defect_integers, :naming_integers)
     as w(job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args, undo, child_id,
-         batch_id, value, error_kind, error, stack, pending, result_no, defect)
+         batch_id, value, error_kind, error, stack, pending, result_no, defect, naming)
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
@@ -31,12 +31,12 @@ where relet.step.state = 'open';
 
 -- name: step_done
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
-                        error_kind, error, stack, pending, result_no)
+                        error_kind, error, stack, pending, result_no, naming)
 select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, (select relet.now_us()), 0, 0, w.task, w.value,
-       '', '', '', Pending.NOTHING, nullif(w.result_no, 0)
+       '', '', '', Pending.NOTHING, nullif(w.result_no, 0), w.naming
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts,
-            :result_no_integers)
-    as w(job_id, round, name, key, seq, started_at, task, value, result_no)
+            :result_no_integers, :naming_integers)
+    as w(job_id, round, name, key, seq, started_at, task, value, result_no, naming)
 on conflict (job_id, round, name, key) do update
 set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
     result_no = excluded.result_no, defect = null
@@ -64,8 +64,8 @@ asked as materialized (
     from me cross join lateral unnest(
         -- This condition forces the session's row to be locked first.
         case when me.sessions >= 0 then :job_ids end, :epoch_integers, :first_integers, :round_integers, :name_texts,
-        :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts, :result_no_integers)
-        as w(job_id, epoch, first, round, name, key, seq, started_at, task, value, result_no)
+        :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts, :result_no_integers, :naming_integers)
+        as w(job_id, epoch, first, round, name, key, seq, started_at, task, value, result_no, naming)
     left join lateral (select h.session_id, h.epoch from relet.running h where h.job_id = w.job_id offset 0 for update) r on true),
 firsts as materialized (
     select array_agg(a.job_id) as job_ids from asked a where a.stands and a.first = 1),
@@ -79,9 +79,9 @@ flagged as (
     update relet.running r set flags = r.flags | Flag.FLOW where r.job_id = any((select job_ids from firsts)::uuid[])),
 done as (
     insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
-                            error_kind, error, stack, pending, result_no)
+                            error_kind, error, stack, pending, result_no, naming)
     select a.job_id, a.round, a.name, a.key, a.seq, 'step', 'done', a.started_at, a.now, 0, 0, a.task, a.value,
-           '', '', '', Pending.NOTHING, nullif(a.result_no, 0)
+           '', '', '', Pending.NOTHING, nullif(a.result_no, 0), a.naming
     from asked a where a.stands
     on conflict (job_id, round, name, key) do update
     set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
