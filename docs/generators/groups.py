@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 
 SETTINGS = {
     "Everyday settings": "url app queues slots grace keep_finished log_level log_format",
-    "Database connections": "listen_url max_connections password_function call_timeout",
+    "Database connections": "listen_url max_connections password_function call_timeout copy_name",
     "Workers and their processes": "worker jobs_per_child fork_children *_grace poll turn_size claims",
     "Leases and outages": "lease heartbeat outage_grace hold_lease lock_dir",
     "Routing and standby workers": "offers tier* seat*",

@@ -20,6 +20,7 @@ from relet.app.under_test import (
     is_test_running,
     remove_rolled_back_jobs,
 )
+from relet.errors import SettingsError
 from relet.introspection.test_runners import is_chosen_by_test, is_unittest_on_stack
 from relet.job.stored_texts import AUTOMATIC
 from relet.logs import get_logger
@@ -34,7 +35,7 @@ from relet.store.connections.open_transactions import open_transactions
 from relet.store.external_tx.django import find_django_transaction
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.rollbacks import Undo, when_rolled_back
-from relet.store.open import open_store, working_folder
+from relet.store.open import COPY_PREFIX, open_store, working_folder
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
 from relet.store.shared import SharedStore
@@ -253,6 +254,28 @@ class StoreOverrideMixin(ConnectionMixin):
     def open_store(self) -> Store:
         self._switch_if_called_by_test()
         return super().open_store()
+
+    def _open_detached_store(self) -> Store:
+        """Open a connection for a worker or the dashboard, which must not act for the original of a copy."""
+        store = self.open_store()
+        try:
+            self._require_detached(store)
+        except BaseException:
+            store.close()
+            raise
+        return store
+
+    def _require_detached(self, store: Store) -> None:
+        """Raise SettingsError if the setting `copy_name` marks the store as a copy, and it has not been detached."""
+        name = self.settings.copy_name
+        is_test_store = self._is_overridden or self._store_chosen_by_test or ":memory:" in self.url
+        if name and not is_test_store and store.insights.origin() != COPY_PREFIX + name:
+            raise SettingsError(
+                f"Store {self.settings.shown_url} has not been detached as the copy {name!r}, so it may hold its "
+                "original's jobs and receivers. Nothing was run. If it is the original, correct the URL, or remove the "
+                f"setting copy_name ({self.settings.source('copy_name')}). If it is a copy, delete everything in it "
+                "with: relet detach ADDRESS"
+            )
 
     def _switch_if_called_by_test(self) -> bool:
         """Switch to a test's store if the caller is a test. Return whether a test has taken over this app."""

@@ -71,6 +71,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("move", "setup.move", "move everything to another store: SQLite, PostgreSQL or a cluster"),
     CommandEntry("keys", "admin.keys", "create an encryption key, list the keys in use, and rotate them"),
     CommandEntry("backup", "setup.backup", "copy the store into a folder while workers keep running"),
+    CommandEntry("detach", "setup.detach", "delete everything in a copy of a store, to make it safe to use"),
     CommandEntry("doctor", "admin.doctor", "check the store, the host and the jobs, and suggest fixes"),
     CommandEntry("completion", "completion", "print the completion script of a shell"),
     CommandEntry("version", "setup.version", "print the version"),
@@ -84,7 +85,7 @@ GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("bulk actions and reports", ("bulk", "customers", "tasks", "views")),
     ("schedules, queues and limits", ("routines", "schedules", "queues", "workers", "limits", "breakers")),
     ("costs, webhooks and access", ("costs", "budgets", "webhooks", "tokens", "audit")),
-    ("administration", ("migrate", "move", "backup", "keys", "cluster", "completion", "version")),
+    ("administration", ("migrate", "move", "backup", "detach", "keys", "cluster", "completion", "version")),
 )
 """The groups in which `relet --help` lists the commands. Each command is in exactly one group."""
 

@@ -40,6 +40,7 @@ class Settings(msgspec.Struct, frozen=True):
     password_function: str
     call_timeout_us: int
     app: str
+    copy_name: str
     worker: str
     queues: Mapping[str, int]
     """The queues that the worker takes jobs from, each with its relative weight. "*" stands for all other queues.

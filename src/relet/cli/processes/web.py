@@ -114,7 +114,8 @@ def run(args: Namespace, out: Output) -> None:
 
     with logging_to(app.settings, out) as emit:
         try:
-            app.open()
+            with app._shared_store.use("read") as store:
+                app._require_detached(store)
             gc.freeze()
             serve(app, options, emit, out.info, print_link)
         finally:

@@ -28,7 +28,7 @@ from relet.store.port.values import Enqueued
 
 T = TypeVar("T")
 
-TABLE = "jobs_outbox"
+TABLE = receipts.OUTBOX_TABLE
 TOKEN_CHARS = 32
 VERSION = 1
 """The format of a row's body. A worker leaves the rows of other versions alone."""

@@ -18,9 +18,11 @@ from relet.errors import UsageError
 from relet.job.outcome import Reject, Snooze
 from relet.store.external_tx.application import Sql, listed
 from relet.store.external_tx.session_settings import SAVE
+from relet.store.open import COPY_PREFIX
 from relet.store.port.run_locks import Blocker, RunMark
 
 TABLE = "jobs_receipt"
+OUTBOX_TABLE = "jobs_outbox"
 ID_CHARS = 64
 
 _INSERT = {
@@ -184,13 +186,22 @@ def check_owner(sql: Sql, name: str, origin: str) -> None:
     if not (rows := _read_result(sql, record.id)):
         _insert(sql, record, result=origin)
         rows = _read_result(sql, record.id)
-    if rows and rows[0][0] != origin:
-        raise UsageError(
-            "The outbox in the application's database belongs to another store, whose jobs this worker would take. "
-            'If both stores are in use, give this one a name: Database(…, name="…"), or RELET["atomic_name"] in '
-            "Django. If this store replaces the other, stop the other's workers, and run this SQL in the "
-            f"application's database: delete from {TABLE} where id = '{record.id}'"
+    if not rows or rows[0][0] == origin:
+        return
+    case = (
+        "If this store was copied for staging, do not rename it by hand, but run relet detach on a fresh copy. "
+        "If it replaces the other, stop the other's workers, and run this SQL in the application's database:"
+    )
+    if origin.startswith(COPY_PREFIX):
+        case = (
+            "If the application's database is a copy too, relet detach has not reached its outbox. Delete the original's "
+            f"jobs with this SQL, in the copied database: delete from {OUTBOX_TABLE} where name = '{name}';"
         )
+    raise UsageError(
+        "The outbox in the application's database belongs to another store, whose jobs this worker would take. "
+        'If both stores use that database, give this one a name: Database(…, name="…"), or RELET["atomic_name"] in '
+        f"Django. {case} delete from {TABLE} where id = '{record.id}'"
+    )
 
 
 def has_owner(sql: Sql, schema: str) -> bool:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from enum import StrEnum
 from typing import Any, NamedTuple, TypeVar
 
@@ -82,6 +82,18 @@ class Transaction(ABC):
         """Return the full names of the tables that do not belong to this store."""
 
     @abstractmethod
+    def referring_tables(self) -> list[str]:
+        """Return the application's tables that have a foreign key to one of this store's."""
+
+    @abstractmethod
+    def prefixes_of(self, table: str) -> set[str]:
+        """Return what to write before this name to reach each such table that the connection may use."""
+
+    def schemas_with_same_origin(self) -> list[str]:
+        """Return the other schemas of this database that hold a store of the same name, or one that cannot be read."""
+        return []
+
+    @abstractmethod
     def layout(self, table: str) -> Layout: ...
 
     @abstractmethod
@@ -103,6 +115,10 @@ class Transaction(ABC):
     @abstractmethod
     def delete_some(self, table: str, condition: str) -> None:
         """Delete rows that match `condition`. If they are too many for one transaction, only some are deleted."""
+
+    @abstractmethod
+    def empty(self, tables: Sequence[str]) -> None:
+        """Delete all rows of these tables, and switch off the triggers of the webhooks that were among them."""
 
     @abstractmethod
     def counters(self) -> dict[str, int]:
@@ -200,6 +216,10 @@ class Database(ABC):
     @abstractmethod
     def close(self) -> None: ...
 
+    def addresses(self) -> list[str]:
+        """Return the ways in which a person may write where this store is, starting with the full one."""
+        return [self.url.partition(":///")[2]]
+
     def load(self) -> None:
         """Read this database's schema version, and the progress of any `relet move` that involves it. Write nothing."""
         with self.read() as tx:
@@ -229,7 +249,7 @@ class Database(ABC):
             if record != self.record:
                 tx.replace_record(self.record, record)
             if work is not None:
-                with tx.bypassing_fence():
+                with tx.bypassing_fence() if record else nullcontext():
                     work(tx)
 
         self._write(checked)

@@ -11,7 +11,7 @@ from uuid import UUID
 
 import msgspec
 from psycopg.errors import LockNotAvailable
-from psycopg.sql import quote
+from psycopg.sql import Identifier, quote
 
 from relet.errors import Contended
 from relet.runtime.clock import DAY, HOUR, MINUTE, MS, SECOND, SystemClock, pause
@@ -41,6 +41,7 @@ SUSPENDED_TRIGGERS = {"event": "event_committed"}
 """The triggers, by table, that are disabled during a copy because they would change the copied rows."""
 
 _PARTITIONED = ("job", "finished")
+_DEFAULT_PORT = 5432
 _FETCH_ROWS = 250
 _RETRY_TIMEOUT_US = MINUTE
 _RETRY_PAUSE_US = 200 * MS
@@ -55,6 +56,11 @@ _COLUMNS = """select a.attname::text, a.atttypid::regtype::text, a.attnum = any(
 """Lists the columns to copy. A trigger computes `task_hashes` again in the new database."""
 _ALL_TABLES = """select n.nspname::text, c.relname::text from pg_class c join pg_namespace n on n.oid = c.relnamespace
     where c.relkind in ('r', 'p') and not c.relispartition and n.nspname !~ '^(pg_|information_schema$)'"""
+_REFERRING_TABLES = """select distinct k.conrelid::regclass::text from pg_constraint k
+    join pg_class c on c.oid = coalesce(pg_partition_root(k.confrelid), k.confrelid)
+    where c.relnamespace = :schema::regnamespace and c.relname = any(:tables) order by 1"""
+_USABLE_SCHEMAS = """select table_schema::text from information_schema.tables
+    where table_name = :table and has_schema_privilege(table_schema, 'usage')"""
 _FENCE_FUNCTION = """create function relet.refuse_moved() returns trigger language plpgsql as $$
     begin
         if current_setting('relet_move.bypass', true) = 'on' then
@@ -98,6 +104,24 @@ class PostgresTransaction(Transaction):
     def application_tables(self) -> list[str]:
         ours = {(self._schema, name) for name in (*table_names("postgres"), MOVE_TABLE)}
         return sorted(".".join(table) for table in self.execute(_ALL_TABLES) if table not in ours)
+
+    def referring_tables(self) -> list[str]:
+        rows = self.execute(_REFERRING_TABLES, schema=self._schema, tables=list(table_names("postgres")))
+        return [table for (table,) in rows]
+
+    def prefixes_of(self, table: str) -> set[str]:
+        return {_prefix(schema) for (schema,) in self.execute(_USABLE_SCHEMAS, table=table)}
+
+    def schemas_with_same_origin(self) -> list[str]:
+        # Every store has the table `done_last`, whose name an application is unlikely to use.
+        stores = {schema for schema, table in self.execute(_ALL_TABLES) if table == "done_last"} - {self._schema}
+        readable = self.prefixes_of("origin")
+        return sorted(
+            schema
+            for schema in stores
+            if _prefix(schema) not in readable
+            or self.execute(f"select 1 from {_prefix(schema)}origin where name = :name", name=self.origin())
+        )
 
     def layout(self, table: str) -> Layout:
         if table not in self._layouts:
@@ -164,6 +188,10 @@ class PostgresTransaction(Transaction):
 
     def delete_some(self, table: str, condition: str) -> None:
         self.execute(f"delete from relet.{table} where {condition}")
+
+    def empty(self, tables: Sequence[str]) -> None:
+        self.execute(f"truncate {', '.join(f'relet.{table}' for table in tables)}")
+        self._tx.all("listen_out")
 
     def counters(self) -> dict[str, int]:
         return {name: self.execute(f"select last_value from relet.{name}_seq")[0][0] for name in COUNTERS}
@@ -241,6 +269,10 @@ class PostgresTransaction(Transaction):
         yield
 
 
+def _prefix(schema: str) -> str:
+    return f"{Identifier(schema).as_string(None)}."
+
+
 class PostgresDatabase(Database):
     """A PostgreSQL database, whose schema for Relet need not exist yet."""
 
@@ -278,6 +310,14 @@ class PostgresDatabase(Database):
                 if clock.steady() > deadline:
                     raise
             pause(_RETRY_PAUSE_US)
+
+    def addresses(self) -> list[str]:
+        # The connection knows the address even if libpq has taken it from a variable or a service file.
+        with self._db.read() as tx:
+            info = tx.connection.info
+            hosts = [f"{info.host}:{info.port}", *([info.host] if info.port == _DEFAULT_PORT else [])]
+            schema = "" if self._schema == "relet" else f"?schema={self._schema}"
+            return [f"{host}/{info.dbname}{schema}" for host in hosts]
 
     def migrate(self) -> None:
         migrate(self._db)

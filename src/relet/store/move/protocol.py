@@ -19,7 +19,7 @@ from relet.store.move.database import TARGET_PHASES, UNFINISHED, Database, MoveR
 from relet.store.move.sqlite import SqliteDatabase
 from relet.store.open import is_cluster, is_postgres, require_psycopg, sqlite_file
 
-_SETTINGS = {
+SETTING_LABELS = {
     "schedule": "schedules",
     "limit_rule": "limits",
     "budget": "budgets",
@@ -172,12 +172,12 @@ class Move:
         obstacles = [] if self.has_switched else self._obstacles()
         with self.source.read() as tx:
             jobs = {state: tx.count(state) for state in ((*UNFINISHED, "finished") if count_history else UNFINISHED)}
-            settings = _count(tx, _SETTINGS)
+            settings = count_rows(tx, SETTING_LABELS)
             application_tables = tx.application_tables()
         replaced = {}
         if self.target.version and self.source.record is None:
             with self.target.read() as tx:
-                replaced = _count(tx, _SETTINGS | ({"job": "outdated jobs"} if self.target.record else {}))
+                replaced = count_rows(tx, SETTING_LABELS | ({"job": "outdated jobs"} if self.target.record else {}))
         return Plan(jobs, settings, replaced, application_tables, obstacles)
 
     def _obstacles(self) -> list[str]:
@@ -313,7 +313,7 @@ def _new_id() -> str:
     return Ids().session().hex()
 
 
-def _count(tx: Transaction, labels: dict[str, str]) -> dict[str, int]:
+def count_rows(tx: Transaction, labels: dict[str, str]) -> dict[str, int]:
     """Count the rows of each table, and return the counts by display label. Empty tables are omitted."""
     present = tx.table_names()
     return {label: rows for table, label in labels.items() if table in present and (rows := tx.count(table))}

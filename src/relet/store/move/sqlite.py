@@ -47,6 +47,14 @@ class SqliteTransaction(Transaction):
         tables = self.execute("select name from sqlite_master where type = 'table' and name not glob 'sqlite_*'")
         return sorted(name for (name,) in tables if name not in ours)
 
+    def referring_tables(self) -> list[str]:
+        ours = {SQLITE_PREFIX + name for name in table_names("sqlite")}
+        keys = self.execute('select m.name, lower(k."table") from sqlite_master m, pragma_foreign_key_list(m.name) k')
+        return sorted({table for table, referred in keys if referred in ours})
+
+    def prefixes_of(self, table: str) -> set[str]:
+        return {""} if table in self.application_tables() else set()
+
     def layout(self, table: str) -> Layout:
         columns = self.execute(f"select name, type, pk from pragma_table_info('relet.{table}') order by pk, cid")
         return Layout({name: kind for name, kind, _ in columns}, tuple(name for name, _, in_key in columns if in_key))
@@ -76,6 +84,11 @@ class SqliteTransaction(Transaction):
         key = column_list(self.layout(table).key)
         chosen = f"select {key} from relet.{table} where {condition} limit {_DELETE_ROWS}"
         self.execute(f"delete from relet.{table} where ({key}) in ({chosen})")
+
+    def empty(self, tables: Sequence[str]) -> None:
+        for table in tables:
+            self.execute(f"delete from relet.{table}")
+        sync_webhook_triggers(self._tx)
 
     def counters(self) -> dict[str, int]:
         return {name: value for name, value in self.execute("select name, n from relet.counter") if name in COUNTERS}

@@ -66,6 +66,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
         retention=given_retention(app.settings),
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
+    app._require_detached(call.store)
     report_declared_schedules(declare_as_server(call.store, app), server.emit)
     server.record_fingerprints(call.store)
     call.store.open_session(info, lease_us)
