@@ -30,6 +30,7 @@ from relet.operations.bulk_steps import (
     step,
     with_visibility,
 )
+from relet.operations.cancels import UndoCount
 from relet.operations.matching import JobQuery, build_matcher, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
@@ -130,6 +131,7 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
     matched = 0
     examples = list[JobRow]()
     dependents = set[bytes]()
+    undo_count = UndoCount()
     guard = guard_of(call.store, request)
     while cursor is not None and call.app.clock.steady() <= until:
         rows, cursor = select(call.store, request, now, cursor)
@@ -140,6 +142,8 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
         examples = (examples + rows)[:MAX_EXAMPLES]
         if params.verb == "retry":
             dependents |= call.store.insights.skipped_dependents([row.id for row in rows])
+        if params.verb == "cancel":
+            undo_count.add(call.store, (row.id for row in rows))
         call.yield_connection()
     undoable = kind_of(request).undo is not None
     return BulkPreview(
@@ -151,6 +155,7 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
         len(dependents),
         guard.skipped,
         guard.included,
+        undo_count.total,
     )
 
 

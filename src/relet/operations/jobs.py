@@ -9,10 +9,9 @@ from typing import Any
 from uuid import UUID
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from relet.errors import Refused, UsageError
-from relet.formats.duration import to_us
 from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none
 from relet.formats.suggest import find_task
@@ -20,8 +19,8 @@ from relet.job.state import State
 from relet.job.steps import PUBLISHED_NAME, checked_name
 from relet.operations import bulk
 from relet.operations.bulk import Changes
+from relet.operations.cancels import CANCEL, Cancellation, Cancellations, Canceller
 from relet.operations.matching import (
-    PENDING_STATES,
     JobQuery,
     Page,
     build_matcher,
@@ -35,7 +34,6 @@ from relet.operations.selection import (
     OneJob,
     SelectedJob,
     StateRule,
-    change_many,
     change_one,
     require_job,
     select_jobs,
@@ -65,9 +63,6 @@ SCAN_TIME_LIMIT_US = SECOND
 LOG_LINES = 500
 
 
-CANCEL = StateRule(
-    [*PENDING_STATES, State.RUNNING], "cancelled", "it has ended: {}", {State.RUNNING: "asked to cancel"}
-)
 DELETE = StateRule(
     [State.SUCCEEDED, State.CANCELLED],
     "deleted",
@@ -280,17 +275,28 @@ class CancelJob(OneJob):
     reason: Note = ""
     grace: str | float | None = None
     """The time that a running job is given to stop by itself before it is stopped forcibly."""
+    keep_steps: bool = False
+    """Undo no flow. This also cancels every flow above the job, and their child jobs at any depth.
+
+    Jobs from `flow.start` go on, and an undo that is already due still runs.
+    """
 
 
 @act("jobs.cancel", "/jobs/{id}/cancel")
-def cancel(call: Invocation, params: CancelJob) -> Change:
+def cancel(call: Invocation, params: CancelJob) -> Cancellation:
     """Cancel one job. A pending job is cancelled immediately, and a running job within a second plus its
     grace period.
     """
-    grace_us = _grace_us(call, params.grace)
-    return change_one(
-        call, params.id, CANCEL, lambda job_id: call.store.cancel(job_id, params.reason, call.by, grace_us)
-    )
+    canceller = Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps)
+    states: dict[bytes, State | None] = {}
+
+    def cancel_one(job_id: bytes) -> State | None:
+        states.update(canceller.cancel([job_id]))
+        return states.pop(job_id)
+
+    change = change_one(call, params.id, CANCEL, cancel_one)
+    call.audit.done = change.done + len(states)
+    return Cancellation(*astuple(change), flows_to_undo=canceller.undo_count.total, also_cancelled=len(states))
 
 
 class CancelJobs(ManyJobs):
@@ -298,21 +304,17 @@ class CancelJobs(ManyJobs):
 
     reason: Note = ""
     grace: str | float | None = None
+    keep_steps: bool = False
+    """Undo no flow. This also cancels every flow above a selected job, and their child jobs at any depth.
+
+    Jobs from `flow.start` go on, and an undo that is already due still runs.
+    """
 
 
 @act("jobs.cancel-matching", "/jobs/cancel")
-def cancel_many(call: Invocation, params: CancelJobs) -> Changes:
+def cancel_many(call: Invocation, params: CancelJobs) -> Cancellations:
     """Cancel unfinished jobs, selected by filters or ids. With `dry_run`, only count them."""
-    grace_us = _grace_us(call, params.grace)
-
-    def cancel_batch(job_ids: list[bytes]) -> Mapping[bytes, State | None]:
-        return call.store.cancel_many(job_ids, params.reason, call.by, grace_us)
-
-    return change_many(call, params, CANCEL, cancel_batch, spare_undo=True)
-
-
-def _grace_us(call: Invocation, grace: str | float | None) -> int:
-    return call.app.settings.cancel_grace_us if grace is None else to_us(grace, name="grace")
+    return Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps).cancel_selected(params)
 
 
 @act("jobs.delete", "/jobs/{id}", method="DELETE")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 
 from relet.formats.field_errors import checking_field
 from relet.formats.names import queue_name
 from relet.job.state import State
 from relet.operations import bulk
+from relet.operations.cancels import UndoCount
 from relet.operations.matching import up_to, windows
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
@@ -156,6 +157,8 @@ class Purged(Record, frozen=True):
     purged: int
     skipped: int = 0
     """The jobs that were not cancelled, because another transaction had locked them. Purge again to cancel them."""
+    flows_to_undo: int = 0
+    """The number of flows whose finished steps this can undo."""
 
 
 @act("queues.purge", "/queues/{name}/purge")
@@ -168,10 +171,11 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
     now = call.store.now()
     created_before = up_to(parse_past_time(params.as_of, now, name="as_of") or now)
     spares_deliveries = name == webhook.QUEUE and (params.spare_deliveries or is_shared_with_deliveries(call, name))
+    flows_to_undo = count_flows_to_undo_by_purge(call.store, [name], created_before)
     if params.dry_run:
         row = call.store.insights.queue(name, CAP)
         row = without_deliveries(call.store, row) if spares_deliveries else row
-        return Purged(name, row.ready + row.scheduled + row.waiting)
+        return Purged(name, row.ready + row.scheduled + row.waiting, flows_to_undo=flows_to_undo)
     spared_task = webhook.TASK if spares_deliveries else ""
     purged = 0
     with bulk.counting(call) as count:
@@ -181,10 +185,10 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
             for more in _purge_once(call, name, created_before, spared_task):
                 purged += more
                 count(more)
-            parts = _purge_windows(call)
+            parts = _purge_windows(call.store)
             left = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in parts)
             if not left or purged == before_pass:
-                return Purged(name, purged, skipped=left)
+                return Purged(name, purged, skipped=left, flows_to_undo=flows_to_undo)
 
 
 def describe_skipped(count: int) -> str:
@@ -192,14 +196,24 @@ def describe_skipped(count: int) -> str:
     return f"Skipped {plural(count, 'job')} that another transaction has locked. Purge again when it has ended."
 
 
-def _purge_windows(call: Invocation) -> Iterator[Window]:
+def count_flows_to_undo_by_purge(store: Store, names: Iterable[str], created_before: int) -> int:
+    """Return the number of flows that purging these queues can undo. A flow with jobs in several queues counts once."""
+    count = UndoCount()
+    for name in names:
+        for window in _purge_windows(store):
+            for part in bulk.in_parts(store.unpurged_flow_jobs(name, window, created_before)):
+                count.add(store, part.items)
+    return count.total
+
+
+def _purge_windows(store: Store) -> Iterator[Window]:
     ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
-    return chain(windows(call.store, State.WAITING), windows(call.store, State.SCHEDULED), [ready])
+    return chain(windows(store, State.WAITING), windows(store, State.SCHEDULED), [ready])
 
 
 def _purge_once(call: Invocation, name: str, created_before: int, spared_task: str) -> Iterator[int]:
     """Purge the queue's jobs in each state, and yield the number that each transaction has cancelled."""
-    for window in _purge_windows(call):
+    for window in _purge_windows(call.store):
         while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window, created_before, spared_task):
             yield more
             call.report_progress(changed=more)

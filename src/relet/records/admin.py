@@ -60,6 +60,8 @@ class BulkPreview(Record, frozen=True):
     """How many of the matches would be skipped, because they would repeat an interrupted job with `at_most_once`."""
     interrupted_included: int = 0
     """How many of the matches would repeat such a job, because the request names them."""
+    flows_to_undo: int = 0
+    """For a cancellation, the number of flows whose finished steps it can undo."""
 
 
 class BulkJob(Record, frozen=True):

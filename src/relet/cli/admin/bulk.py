@@ -12,6 +12,7 @@ from relet.cli.admin.selection import (
     job_filter_values,
     nothing_matches,
     print_still_cancelled,
+    warn_of_undo,
 )
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
@@ -78,6 +79,7 @@ def run_start(host: CommandHost, args: Namespace, out: Output) -> int:
         print_still_cancelled(args, out, preview.cancelled_dependents)
     if args.action == "delete":
         out.info("an undo restores the deleted jobs, except for flows, which get no backup")
+    warn_of_undo(out, preview.flows_to_undo, is_done=args.yes and not args.dry_run, is_partial=preview.more)
     skipped = preview.interrupted_skipped
     for note in interruption_notes(skipped, preview.interrupted_included, is_retry=args.action == "retry"):
         out.info(note)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from shlex import quote
@@ -67,7 +68,10 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
     inputs = {field: getattr(args, flag) for flag, field in _ACTION_FLAGS.items() if flag in args}
     grace = inputs.get("grace")
     grace_us = host.settings.cancel_grace_us if grace is None else to_us(grace, name="--grace")
-    status, changes = apply_action(host, args, out, ACTIONS[name], **inputs)
+    action = ACTIONS[name]
+    if name == "cancel" and args.keep_steps:  # Even a single id can end many jobs, and each is listed.
+        action = replace(action, one=None, bulk_inputs={"keep_steps": True})
+    status, changes = apply_action(host, args, out, action, **inputs)
     if any(change.did == "asked to cancel" for change in changes):
         out.info(
             f"a running job is notified within a second, and has {format_us(grace_us)} to stop. After that, a job in "
@@ -111,6 +115,12 @@ def configure(parser: Parser) -> None:
     cancel = _add_action(subcommands, "cancel", "cancel pending jobs, and ask running jobs to stop")
     cancel.add_argument("--reason", default="", help="a reason, passed to the job and kept in its history")
     cancel.add_argument("--grace", help="how long a running job may take to stop (the cancel_grace setting, 20s)")
+    cancel.add_argument(
+        "--keep-steps",
+        action="store_true",
+        help="undo no flow. This also cancels every flow above a selected job, and their child jobs at any depth. "
+        "Jobs from flow.start go on, and an undo that is already due still runs",
+    )
     prioritize = _add_action(subcommands, "prioritize", "change the priority of pending jobs")
     prioritize.add_argument("--to", required=True, metavar="PRIORITY", help="low, normal, high, critical, or a number")
     snooze = _add_action(subcommands, "snooze", "reschedule pending jobs to a later time or to now")

@@ -11,12 +11,13 @@ from collections.abc import Iterator
 from functools import partial
 from shlex import quote
 
-from relet.cli.admin.selection import add_dependents_flag, print_still_cancelled
+from relet.cli.admin.selection import add_dependents_flag, print_still_cancelled, warn_of_undo
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.formats.ids import ID_DIGITS, ShortId
 from relet.operations import lines
+from relet.operations.cancels import Cancellation
 from relet.operations.lines import ShownLine
 from relet.operations.operation import Operation
 from relet.operations.retries import Retried
@@ -84,6 +85,8 @@ def run_action(operation: Operation[Change], host: CommandHost, args: Namespace,
     out.record(change, lambda: [f"{change.did} {change.id}"])
     if isinstance(change, Retried):
         print_still_cancelled(args, out, change.still_cancelled)
+    if isinstance(change, Cancellation):
+        warn_of_undo(out, change.flows_to_undo, is_done=True)
 
 
 def _whole_id(host: CommandHost, text: str | None) -> str | None:

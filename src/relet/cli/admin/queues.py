@@ -9,6 +9,7 @@ from shlex import quote
 from typing import Any
 
 from relet.cli.admin.protections import confirm_resume
+from relet.cli.admin.selection import warn_of_undo
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, closest_match
@@ -17,6 +18,7 @@ from relet.formats.moment import time_text
 from relet.formats.names import queue_name
 from relet.operations import queues
 from relet.operations.breakers import open_breakers
+from relet.operations.matching import up_to
 from relet.operations.operation import Operation
 from relet.operations.partial_update import parse_partial_rule
 from relet.operations.protections import protection_lifted
@@ -255,17 +257,21 @@ def _share_columns(now: int) -> list[Column]:
 def run_purge(host: CommandHost, args: Namespace, out: Output) -> None:
     names: list[str] = args.queues
     _require_known_queues(host, names)
-    began = time_text(host.store.now())
+    now = host.store.now()
     count = sum(host.perform(queues.purge, name=name, dry_run=True).purged for name in names)
     description = f"{plural(count, 'job')} of {', '.join(names)}"
+    flows_to_undo = queues.count_flows_to_undo_by_purge(host.store, names, up_to(now))
+    if args.dry_run or not args.yes:
+        warn_of_undo(out, flows_to_undo)
     if (count or args.dry_run) and not out.confirm(args, "purge", description, count):
-        _print_queues(host, out, names, purged=0, skipped=0, dry_run=True)
+        _print_queues(host, out, names, purged=0, skipped=0, flows_to_undo=flows_to_undo, dry_run=True)
         return
-    results = [host.perform(queues.purge, name=name, as_of=began) for name in names]
+    results = [host.perform(queues.purge, name=name, as_of=time_text(now)) for name in names]
     purged = sum(result.purged for result in results)
     skipped = sum(result.skipped for result in results)
-    _print_queues(host, out, names, purged=purged, skipped=skipped)
+    _print_queues(host, out, names, purged=purged, skipped=skipped, flows_to_undo=flows_to_undo)
     out.info(f"purged {plural(purged, 'job')}")
+    warn_of_undo(out, flows_to_undo, is_done=True)
     if skipped:
         out.info(queues.describe_skipped(skipped))
 

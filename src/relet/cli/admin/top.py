@@ -19,7 +19,9 @@ from relet.cli.parser import Parser
 from relet.cli.screen import Screen, can_draw, full_screen
 from relet.errors import ReletError, StoreError
 from relet.formats.duration import to_us
+from relet.formats.ids import as_uuid
 from relet.formats.moment import time_text
+from relet.operations.cancels import count_flows_to_undo, undo_warning
 from relet.operations.dead import ls as list_dead
 from relet.operations.dead import resolve, retry
 from relet.operations.jobs import cancel
@@ -245,6 +247,7 @@ class TopLoop:
             state.selected = max(0, min(len(state.rows) - 1, state.selected + step))
         elif key in ("c", "r", "e") and self._selected_id():
             state.pending_action = {"c": "cancel", "r": "retry", "e": "resolve"}[key]
+            state.message = self._undo_warning() if key == "c" else ""
         state.awaiting_view_key = key == "g"
         state.help = key == "?" and not state.help
         state.paused ^= key == "p"
@@ -259,6 +262,12 @@ class TopLoop:
     def _selected_id(self) -> str:
         rows = self.state.rows
         return str(to_output(rows[self.state.selected]).get("id", "")) if self.state.selected < len(rows) else ""
+
+    def _undo_warning(self) -> str:
+        try:
+            return undo_warning(count_flows_to_undo(self._store, as_uuid(self._selected_id()).bytes))
+        except ReletError as error:
+            return safe_text(str(error))
 
     def _perform_action(self, action: str) -> bool:
         job_id = self._selected_id()

@@ -86,6 +86,9 @@ ADMISSION_FLAGS = int(Flag.GATED | Flag.ORDERED)
 Both are set at enqueue. They are part of `CONSEQUENCE_FLAGS`, whose other flags cause more work when a job ends.
 """
 
+ERASE_UNDO_STATEMENTS = ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job")
+"""The statements that delete an undo job which is locked and has not been released."""
+
 _FAIR = int(Flag.FAIR)
 _FIRED = int(Flag.FIRED)
 _GATED = int(Flag.GATED)
@@ -376,7 +379,7 @@ def _skip(failed: Mapping[bytes, tuple[bytes, str]], flags: Mapping[bytes, int])
     # The job that would undo a flow's steps is created in advance, and often turns out to be unneeded.
     # Delete it instead of cancelling it, so that users do not see it among the cancelled jobs.
     if unneeded := [{"job_id": child} for child in failed if flags[child] & Flag.UNDO]:
-        for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
+        for name in ERASE_UNDO_STATEMENTS:
             yield SqlStep(name, unneeded)
         failed = {child: why for child, why in failed.items() if not flags[child] & Flag.UNDO}
     if not failed:

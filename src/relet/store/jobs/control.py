@@ -13,6 +13,8 @@ from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.flows.reading import read_family
+from relet.store.flows.undo import erase_undos, prevent_undos
 from relet.store.jobs.dead import DeadLetterMethods
 from relet.store.jobs.deletion import erase, refuse_if_needed, unneeded
 from relet.store.jobs.muting import MutingMethods
@@ -47,6 +49,36 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             self._lock_keys_first(tx, job_ids)
             tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in sorted(set(job_ids))])
             return find_and_cancel(tx, job_ids)
+
+    @retry_transient
+    def cancel_keeping_steps(
+        self, job_ids: Sequence[bytes], reason: str, by: str, grace_us: int
+    ) -> dict[bytes, State | None]:
+        """Cancel these jobs with their `Family` in one transaction, and undo none of its flows.
+
+        Returns the previous state of each given job, and of each other job that is cancelled. An undo that is already
+        due still runs.
+        """
+        request = {"reason": storable(reason), "by": storable(by), "grace_us": grace_us}
+        requested = set(job_ids)
+        locked = set[bytes]()
+        with self._db.write() as tx:
+            # A flow can add a child job or an undo job until it is locked, so read the family again after locking it.
+            for _ in range(MAX_SEARCHES):
+                jobs, flows = read_family(tx, requested)
+                if not (unlocked := sorted(jobs.keys() - locked)):
+                    break
+                requested.update(unlocked)
+                self._lock_keys_first(tx, unlocked)
+                tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in unlocked])
+                for state in (State.RUNNING, *PENDING_STATES):
+                    locked.update(job_id for job_id, _ in tx.each(f"lock_{state}", job_params(unlocked)))
+            else:
+                raise kept_moving_error(min(requested))
+            erase_undos(tx, {flow.undo_id for flow in flows if flow.undo_id and flow.job_id in jobs} - requested)
+            prevent_undos(tx, [job_id for job_id, state in jobs.items() if state is State.RUNNING])
+            states = find_and_cancel(tx, requested)
+            return {job_id: states[job_id] for job_id in (*job_ids, *sorted(jobs))}
 
     def honour_cancels(self, limit: int) -> int:
         """Cancel the jobs that got a cancel request while running, but were queued again, for example for a retry.
@@ -119,6 +151,13 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         """Count the jobs that `purge_queue` has yet to cancel. It skips a job that another transaction has locked."""
         selection = {"queue": queue, "created_before": created_before, "task": spared_task}
         return self._read_rows(f"purge_count_{window.state}", **selection, **_bounds(window))[0][0]
+
+    def unpurged_flow_jobs(self, queue: str, window: Window, created_before: int) -> list[bytes]:
+        """Return the started flows, and the child jobs of flows, that `purge_queue` has yet to cancel."""
+        rows = self._read_rows(
+            f"purge_flow_jobs_{window.state}", queue=queue, created_before=created_before, **_bounds(window)
+        )
+        return [job_id for (job_id,) in rows]
 
     def request_worker_exit(self, session_id: bytes, action: str) -> bool:
         """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""

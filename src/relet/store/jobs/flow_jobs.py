@@ -18,7 +18,7 @@ from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import SqlScript, Tx, run_script
 from relet.store.db.options import with_changes
 from relet.store.dependencies.waits import waits_for, waits_for_any
-from relet.store.flows.reading import step_of
+from relet.store.flows.reading import flows_among, step_of
 from relet.store.flows.recording import write_records
 from relet.store.flows.waits import wait_params
 from relet.store.jobs.control import find_and_cancel
@@ -78,7 +78,7 @@ def _add_to_count(tx: Tx, job_id: bytes, count: int) -> None:
     tx.many("retry_options", [{"job_id": job_id, "options": options}])
 
 
-# ── Cancelled branches ──
+# ── Cancelled branches and flows ──
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
@@ -106,6 +106,16 @@ def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
         find_and_cancel(tx, unstarted)
     stored |= {(row.name, row.key): replace(row, child_id=None, due_at=None) for row in deleted}
     return [stored.get((row.name, row.key), row) for row in rows]
+
+
+def cancel_late_children(tx: Tx, flow_id: bytes, children: Sequence[NewJob], reason: str) -> None:
+    """Keep the child jobs that a flow has enqueued after its cancel request from starting, if it keeps its steps.
+
+    Such a flow has no undo job, which would cancel them.
+    """
+    if flows_among(tx, [flow_id])[0].undo_id is None:
+        request = {"reason": reason, "by": "its flow", "grace_us": 0}
+        tx.many("cancel_request", [{"job_id": child.id, **request} for child in children])
 
 
 def _lock_unstarted(tx: Tx, job_ids: Sequence[bytes]) -> list[bytes]:

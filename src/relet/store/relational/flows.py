@@ -32,7 +32,7 @@ from relet.store.flows.rounds import begin_next_round, earlier_mailboxes, inheri
 from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo, start_undo
 from relet.store.flows.waits import assign_positions, extend_waits, keep_earliest_event, skip_step
 from relet.store.jobs.enqueue import enqueue_in, lock_keys_ahead
-from relet.store.jobs.flow_jobs import abandon_records, ensure_rerun, has_unread_events, start_job
+from relet.store.jobs.flow_jobs import abandon_records, cancel_late_children, ensure_rerun, has_unread_events, start_job
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.values import Enqueued
@@ -80,6 +80,8 @@ class FlowMethods(EventRetentionMethods, ABC):
                 return recorded
             answers = enqueue_in(tx, jobs, batches, flow_id=records[0].row.job_id)
             share_events(tx, records)
+            if recorded[0].cancel is not None:
+                cancel_late_children(tx, records[0].row.job_id, jobs, recorded[0].cancel)
         self._resolve_after_commit(jobs, answers)
         return recorded
 

@@ -23,13 +23,15 @@ from relet.errors import ReletError
 from relet.formats.cron import zone_of
 from relet.formats.duration import exact_us
 from relet.formats.moment import is_now, with_time_zone
-from relet.operations import bulk_actions
+from relet.operations import bulk_actions, jobs, lines
 from relet.operations.access import FOREVER
+from relet.operations.cancels import count_flows_to_undo, undo_warning
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
 from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
+from relet.operations.selection import require_job
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
 from relet.records.formatting import plural, time_ahead
@@ -126,7 +128,7 @@ class Form:
     time: str = ""
     """The time that the user typed, such as a new due time or the end of a pause, formatted for the confirmation."""
     warning: str = ""
-    """What protection the action lifts, if any. The user must then confirm it."""
+    """What protection the action lifts, or how many flows it can undo. The user must then confirm it."""
 
     @property
     def verb(self) -> str:
@@ -183,6 +185,8 @@ class FormHandler:
             form = await self._with_time(visitor, form, zone)
         if "name" in form.fields and not form.confirmed:
             form = await self._layout.read(visitor, partial(_with_warning, form))
+        if form.operation in (jobs.cancel, lines.skip) and not form.confirmed:
+            form = await self._layout.read(visitor, partial(_with_undo_warning, form))
         if form.needs_confirmation:
             return await self._confirmation_page(request, visitor, form)
         if form.has_preview:
@@ -311,6 +315,17 @@ def _with_warning(form: Form, request: PageRequest) -> Form:
     return replace(
         form, warning=protection_lifted(request.call.store, form.operation.name, fields["name"], fields.get("key"))
     )
+
+
+def _with_undo_warning(form: Form, request: PageRequest) -> Form:
+    params = form.to_input()
+    store = request.call.store
+    job_id = None
+    if isinstance(params, lines.SkipHead):
+        job_id = lines.require_head(request.call, params).id
+    elif isinstance(params, jobs.CancelJob) and not params.keep_steps:
+        job_id = require_job(store, params.id).id
+    return replace(form, warning=undo_warning(count_flows_to_undo(store, job_id))) if job_id else form
 
 
 def _needs_typed_confirmation(preview: Mapping[str, Any]) -> bool:

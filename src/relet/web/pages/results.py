@@ -13,6 +13,7 @@ import msgspec
 
 from relet.formats.moment import is_now
 from relet.operations.bulk_changes import BULK_KINDS
+from relet.operations.cancels import undo_warning
 from relet.operations.operation import AnyOperation
 from relet.operations.queues import describe_skipped
 from relet.operations.repeats import interruption_notes
@@ -64,7 +65,9 @@ def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
 
 
 def confirm_notes(verb: str, preview: Mapping[str, Any]) -> list[str]:
-    """Return what a confirmation says about the interrupted jobs among its matches."""
+    """Return what a confirmation says about the flows that it can undo, or the interrupted jobs among its matches."""
+    if warning := undo_warning(preview.get("flows_to_undo", 0), is_partial=bool(preview.get("more"))):
+        return [warning]
     skipped = preview.get("interrupted_skipped", 0)
     return interruption_notes(skipped, preview.get("interrupted_included", 0), is_retry=verb == "retry")
 

@@ -1,0 +1,20 @@
+-- Find the jobs that a cancellation reaches through flows. See `Family` in `port/flows.py`.
+
+-- name: step_waiting_flow
+-- tags: bulk
+-- Return the flow that waits for this child job (index step_children), unless it is an undo job.
+select s.job_id from relet.step s
+where s.child_id = :job_id and s.state = 'open' and (select f.undoes from relet.flow f where f.job_id = s.job_id) is null;
+
+-- name: step_unsuccessful_children
+-- tags: bulk
+-- Return a flow's child jobs that have not succeeded. A failed one may have been retried.
+select s.child_id from relet.step s
+where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
+  and s.child_id is not null and s.state <> 'done';
+
+-- name: running_task_and_worker_tasks
+-- tags: bulk
+-- Return a running job with its task, and all the tasks of its worker.
+select j.id, j.task, (select s.tasks from relet.session s where s.id = r.session_id)
+from relet.running r join relet.job j on j.id = r.job_id where r.job_id = :job_id and j.id = :job_id;
