@@ -86,12 +86,13 @@ class Canceller:
         self.undo_count = UndoCount()
 
     def cancel(self, job_ids: Sequence[bytes]) -> Mapping[bytes, State | None]:
-        """Cancel these jobs, and return the previous state of each. `keep_steps` adds the jobs of their families."""
+        """Cancel these jobs, and return the previous state of each, in order. `keep_steps` adds their families."""
         store = self._call.store
         if self._keep_steps:
             return store.cancel_keeping_steps(job_ids, self._reason, self._call.by, self._grace_us)
         self.undo_count.add(store, job_ids)
-        return store.cancel_many(job_ids, self._reason, self._call.by, self._grace_us)
+        states = store.cancel_many(job_ids, self._reason, self._call.by, self._grace_us)
+        return {job_id: states[job_id] for job_id in job_ids}
 
     def cancel_selected(self, params: ManyJobs) -> Cancellations:
         """Cancel or count the jobs that `params` selects."""
