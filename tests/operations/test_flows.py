@@ -334,6 +334,43 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     assert app.flows.show(job.id) == before
 
 
+def test_check_explains_flows_that_give_up(app, cli, monkeypatch):
+    def release(limit: int):
+        code.app = declare(App(app.url))
+
+        @code.app.task(name="checkout")
+        def checkout(flow: Flow, cents: int) -> None:
+            if cents > limit:
+                raise Reject("above the limit")
+            flow.step(code.app.tasks["pay"].call(), undo=code.app.tasks["refund"])
+            if not flow.wait_for(f"ok:{cents}", timeout="7d"):
+                raise Reject("not approved")
+
+        return checkout
+
+    monkeypatch.setitem(sys.modules, "next_release", code := module_from_spec(ModuleSpec("next_release", None)))
+    check = ("flows", "check", "-A", "next_release")
+    job = release(1_000).enqueue(700)
+    with code.app:
+        work_off(code.app)
+    release(500)
+    report = cli(*check, status=6)
+    assert re.search(r"would give up before its saved steps: Reject: above the limit\s+would be undone: pay", report)
+    assert "flow.version" in report
+    assert "snooze" not in report
+
+    release(1_000)
+    assert cli("flows", "extend", "1d").startswith("extended 0 of 1 flow waiting for an event, until ")
+    assert json.loads(cli("flows", "extend", "30d", "--task", "checkout", "--json"))["done"] == 1
+    cli("flows", "extend", "2020-01-01T00:00Z", status=2)
+    app.flows.skip(job.id, "ok:700")
+    assert re.search(
+        r"run out of time for: ok:700\s+would give up: Reject: not approved\s+would be undone", cli(*check)
+    )
+    (flow,) = json.loads(cli(*check, "--json"))["flows"]
+    assert (flow["ok"], flow["timed_out"], flow["undone"]) == (True, ["ok:700"], ["pay"])
+
+
 def test_check_counts_versions_and_refuses_rollback(app, cli, monkeypatch):
     def release(version):
         def subscribe(flow: Flow) -> None:
