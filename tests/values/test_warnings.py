@@ -41,6 +41,8 @@ DOUBTFUL: dict[str, Callable[[App], object]] = {
     "mail=5,default": lambda app: app.worker(queues='["mail", "sms"]'),
     "pause(until='10m')": lambda app: app.queues["mail"].pause("10m"),
     "resume()": lambda app: app.schedules.upsert("a", app.task(ship).call(), every="1h").pause("10m"),
+    "use cron": lambda app: app.routine(every="1d", tz="Europe/Oslo")(ship),
+    "schedule of elsewhere: tz": lambda app: app.schedules.upsert_by_name("a", "elsewhere", {}, every=60, tz=UTC),
     "options(delay=…)": lambda app: app.task(ship).enqueue(countdown=60),
     "options(at=…)": lambda app: app.task(ship).enqueue(eta="tomorrow"),
     "runs at once": lambda app: app.task(ship).options(delay="1h")(),
@@ -71,6 +73,8 @@ def test_intended_values_are_not_logged(app: App, t: Harness, caplog):
         app.task(retry=retry, breaker=Breaker(cool=0.5))(arrive)
     app.task(retry=Retry(4, backoff=[1, 5, 30]), max_attempts=1)(arrive)
     app.task(retry=True, at_most_once=True, max_attempts=3)(arrive)
+    app.schedules.upsert_by_name("local", "elsewhere", {}, cron="0 6 * * *", tz="Europe/Oslo")
+    app.schedules.upsert_by_name("daily", "elsewhere", {}, every="1d")
     app.queues["mail"].pause("503")
     app.queues["mail"].pause("10m", until="10m")
 

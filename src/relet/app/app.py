@@ -334,7 +334,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
                 f"{existing.task} and {task.name}. Give one of them another name: @app.routine(name='…')."
             )
         self._declared_schedules[definition.name] = definition
-        self._option_warnings.check_types(task.name, RoutineOptions, given)
+        self._option_warnings.check_schedule(task.name, RoutineOptions, given)
         if definition.overlap != "allow" and definition.mode is not Mode.CONTINUOUS:
             self._routines_to_warn_of[task.name] = definition.name
         return task

@@ -398,7 +398,7 @@ class Schedules(Handles[ScheduleHandle]):
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
         given = convert_options(ScheduleOptions, given, self._app.clock.now)
         definition = _build_definition(name, job, given)
-        self._app._option_warnings.check_types(f"a schedule of {job.task}", ScheduleOptions, given)
+        self._app._option_warnings.check_schedule(f"a schedule of {job.task}", ScheduleOptions, given)
         return with_default_zone(definition, given, cast("Any", self._app)._default_cron_zone)
 
     def _put(self, definition: Definition, by: str) -> ScheduleHandle:
