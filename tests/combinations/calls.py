@@ -35,7 +35,7 @@ ONCE = ("once", "limited_once")
 """The tasks with `at_most_once`."""
 FLOWS = ("flow", "limited_flow")
 BEHAVIOURS = ("fail", "reject", "reject", "fail once", "snooze", "overrun")
-FLOW_BEHAVIOURS = ("fail", "reject", "sleep", "wait")
+FLOW_BEHAVIOURS = ("fail", "reject", "sleep", "wait", "timed wait")
 
 Draw = Callable[[Random, Sequence[str]], Spec]
 

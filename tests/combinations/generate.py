@@ -138,6 +138,7 @@ ALWAYS: dict[str, tuple[float, Draw]] = {
 SOMETIMES: dict[str, tuple[float, Draw]] = {
     "batch": (5, _batch),
     "emit": (1, _choices()),
+    "extend_waits": (2, _choices((5, 40))),
     "crash": (2, _choices()),
     "prune": (3, _choices()),
     "sweep": (1, _choices()),

@@ -6,6 +6,7 @@ nothing. Any part of a sequence is therefore a valid sequence.
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from datetime import datetime
 from functools import wraps
 from math import inf
 from typing import Any, Concatenate, ParamSpec
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from relet import Job, State
 from relet.app.tasks.task import Call
 from relet.errors import NotFound, Refused, UsageError
+from relet.formats.moment import from_at
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.operations import rerun
@@ -150,6 +152,18 @@ class Player:
     @step
     def emit(self) -> None:
         self.app.emit(EVENT)
+
+    @step
+    def extend_waits(self, seconds: int) -> None:
+        def timeouts() -> dict[UUID, datetime | None]:
+            flows = self.app.flows.list(waiting_for=EVENT, limit=500)
+            return {flow.id: flow.open_steps[-1].due_at for flow in flows if flow.state is not State.DEAD}
+
+        until = from_at(self.model.clock.now() + seconds * SECOND)
+        expected = {job_id: due_at and max(due_at, until) for job_id, due_at in timeouts().items()}
+        self.model.effects["extended wait"] += self.app.flows.extend(until)
+        if timeouts() != expected:
+            raise Violation(f"the waits time out at {timeouts()}, and not at {expected}")
 
     # ── workers and time ──
     @step

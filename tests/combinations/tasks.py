@@ -124,6 +124,8 @@ class Tasks:
             flow.sleep(10)
         if spec.get("does") == "wait":
             flow.wait_for(EVENT)
+        if spec.get("does") == "timed wait":
+            flow.wait_for(EVENT, timeout=10)
         _fail_if_described(self.model.behaviour_of(name), flow)
         return name
 
