@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from examples.database import run
 from examples.flows import gateway
-from relet import App, Context, Flow, Reject
+from relet import App, Context, Flow, Reject, Retry
 
 app = App()
 
@@ -24,8 +24,9 @@ def fulfil(flow: Flow, order: Order) -> str:
     If the flow fails, the undo tasks run in reverse order. Each receives the result of its step.
     """
     flow.step(reserve.call(order.item), undo=release)
-    flow.step(pay.call(order.cents), undo=refund, retry=10)
-    return flow.step(ship.call(order), retry=20)  # A short carrier outage must not undo the order.
+    flow.step(pay.call(order.cents), undo=refund)
+    # An outage of the carrier must not undo the order.
+    return flow.step(ship.call(order), retry=Retry(outage=20, retry_after=True))
 
 
 @app.task(name="order.reserve")
