@@ -85,8 +85,8 @@ def _state_facts(tx: Tx, job: JobRow) -> dict[str, Any]:
     if job.state is State.RUNNING:
         return {"lease": _lease(tx, job.id)}
     if job.state is State.DEAD:
-        reason, resolved = tx.all("why_dead", job_id=job.id)[0]
-        return {"dead_reason": reason, "resolved": bool(resolved)}
+        reason, resolved, lacked_outage = tx.all("why_dead", job_id=job.id)[0]
+        return {"dead_reason": reason, "resolved": bool(resolved), "lacked_outage": bool(lacked_outage)}
     if job.state is State.WAITING:
         return _dependencies(tx, job.id) | {"line": limit_wait_of(tx, job.id)}
     last = tx.all("why_last", job_id=job.id)

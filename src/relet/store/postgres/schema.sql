@@ -220,7 +220,8 @@ create table relet.dead (
     task text collate "C",              -- With `queue`, a copy from `job` for grouping. Older workers leave both null.
     queue text collate "C",
     defect integer,                     -- 1 for a bug such as a NameError. A flow that dies of one is not undone.
-    plain integer                       -- 1 if the task is not a flow, so that a retry needs no events.
+    plain integer,                      -- 1 if the task is not a flow, so that a retry needs no events.
+    lacked_outage integer               -- 1 if an outage has used up a retry policy without `outage`.
 );
 -- Finds the dead letters that are new since the causes of failures were last tracked.
 create index dead_failed on relet.dead (failed_at) where resolved = 0;
@@ -607,6 +608,7 @@ create table relet.step (
     event_position bigint,              -- A wait takes only an event with a higher `position`.
     generation integer,                 -- How often the step was reset after it had succeeded.
     naming integer,                     -- 1 if `name` was given, 2 if it is a function's. Null from older workers.
+    lacked_outage integer,              -- As in `dead`.
     primary key (job_id, round, name, key)
 );
 create index step_waits on relet.step (name) where kind = 'wait' and state = 'open';

@@ -11,22 +11,23 @@ where r.session_id = w.session_id and r.epoch = w.epoch;
 
 -- name: step_write
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
-                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming)
+                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, lacked_outage)
 select w.job_id, w.round, w.name, w.key, w.seq, w.kind, w.state, w.started_at, nullif(w.ended_at, 0), nullif(w.due_at, 0),
        w.tries, w.doubt, w.task, w.args, w.undo, nullif(w.child_id, w.job_id), nullif(w.batch_id, w.job_id), w.value,
-       w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming
+       w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming,
+       nullif(w.lacked_outage, 0)
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :kind_texts, :state_texts,
             :started_at_integers, :ended_at_integers, :due_at_integers, :tries_integers, :doubt_integers, :task_texts,
             :args_texts, :undo_texts, :child_ids, :batch_ids, :value_texts, :error_kind_texts, :error_texts, :stack_texts,
-            :pending_integers, :result_no_integers, :defect_integers, :naming_integers)
+            :pending_integers, :result_no_integers, :defect_integers, :naming_integers, :lacked_outage_integers)
     as w(job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args, undo, child_id,
-         batch_id, value, error_kind, error, stack, pending, result_no, defect, naming)
+         batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, lacked_outage)
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
     child_id = excluded.child_id, batch_id = excluded.batch_id, value = excluded.value, error_kind = excluded.error_kind,
     error = excluded.error, stack = excluded.stack, pending = excluded.pending, result_no = excluded.result_no,
-    defect = excluded.defect
+    defect = excluded.defect, lacked_outage = excluded.lacked_outage
 where relet.step.state = 'open';
 
 -- name: step_done
