@@ -1,10 +1,11 @@
 """A write that depends on an earlier read or on a lease has no effect if that has changed in the meantime."""
 
 import pytest
+from msgspec.structs import replace
 
 from relet.clock import MINUTE, SECOND
 from relet.job.outcome import Ended
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import Naming, StepKind, StepRow, StepState
 from relet.store.db.cipher import keyring_of
 from relet.store.port.flows import StepRecord
 from relet.store.port.store import Store
@@ -104,6 +105,19 @@ def test_the_saved_result_of_a_finished_flow_step_is_not_overwritten(store: Stor
     store.record_steps(worker.id, [StepRecord(epoch, step(job_id, ended, "1"), first=True)])
     store.record_steps(worker.id, [StepRecord(epoch, step(job_id, StepState.DONE, "2", tries))])
     assert [(row.state, row.value) for row in store.insights.steps(job_id)] == [(ended, "1")]
+
+
+@pytest.mark.parametrize("tries", [0, 1], ids=["first try", "later try"])
+@pytest.mark.parametrize("is_in_turn", [False, True])
+def test_every_route_saves_where_the_name_of_a_step_comes_from(store: Store, is_in_turn: bool, tries: int):
+    job_id, worker = put_new(store), Worker(store)
+    row = replace(step(job_id, StepState.DONE, "1", tries), naming=Naming.FUNCTION)
+    records = (StepRecord(worker.take().epoch, row, first=True),)
+    if is_in_turn:
+        worker.turn(updates=JobUpdates(records=records))
+    else:
+        store.record_steps(worker.id, records)
+    assert [row.naming for row in store.insights.history(job_id, 1)] == [Naming.FUNCTION]
 
 
 def test_idempotency_key_cannot_be_reused_for_a_different_request(bed: Bed, store: Store):
