@@ -68,6 +68,19 @@ def _has_reason_for_cancellation(model: Model, job: KnownJob) -> bool:
     return job.is_nested  # A flow that is undone cancels its child jobs.
 
 
+def check_kept_steps(app: App, model: Model) -> None:
+    """Check that a flow that was cancelled with `keep_steps` has no undo job, and no child job that may still start."""
+    for job in model.known_jobs():
+        job.keeps_steps &= not job.was_dead or job.info.state is State.CANCELLED  # It may be retried.
+        if job.keeps_steps and job.info.state is State.CANCELLED and job.info.task in FLOWS and job.has_started:
+            shown = app.flows.show(job.info.id)
+            if shown.flow and shown.flow.undo_state not in (None, State.CANCELLED):
+                raise Violation(f"{job} was to keep its steps, but its undo job is {shown.flow.undo_state}")
+            for child in filter(None, (model.jobs.get(step.child_id) for step in shown.steps if step.child_id)):
+                if child.is_unfinished and not child.was_dead and child.info.cancel_asked is None:
+                    raise Violation(f"{child} goes on without its flow {job}")
+
+
 def check_explanations(app: App, model: Model) -> None:
     """Check that `why` names a real obstacle for each job that an idle worker has left."""
     for job in model.unfinished():

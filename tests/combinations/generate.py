@@ -153,6 +153,7 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
     "resume_limit": (2, _paused("limit")),
     "set_slots": (0.5, _choices((1, 2))),
     "cancel": (3, _job_in((*PENDING, State.RUNNING))),
+    "cancel_keeping_steps": (3, _job_in((*PENDING, State.RUNNING))),
     "retry": (5, _job_in((State.DEAD,), (False, True))),
     "resolve": (2, _job_in((State.DEAD,))),
     "undo_flow": (2, _job_in((State.DEAD,))),

@@ -51,6 +51,7 @@ class KnownJob:
     """Whether an operator released the job from its line."""
     may_be_cancelled: bool = False
     must_not_start: bool = False
+    keeps_steps: bool = False
     is_deleted: bool = False
 
     @property

@@ -21,6 +21,7 @@ from relet.formats.moment import from_at
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.operations import rerun
+from relet.operations.jobs import cancel_many
 from relet.operations.python import run_and_collect
 from relet.records import JobInfo
 from relet.runtime.clock import MS, SECOND
@@ -82,6 +83,7 @@ class Player:
         self.model.update(self.harness.list_jobs())
         checks.check_exclusion(self.model)
         checks.check_cancellations(self.model)
+        checks.check_kept_steps(self.app, self.model)
         self.model.may_restore = False
 
     def _job(self, name: str) -> KnownJob:
@@ -351,6 +353,22 @@ class Player:
         job = self._job(name)
         if self.app.job(job.info.id).cancel():
             self._note_cancelled([job])
+
+    @step
+    def cancel_keeping_steps(self, name: str) -> None:
+        job_id = self._job(name).info.id
+
+        def cancel(*, dry_run: bool) -> set[UUID]:
+            results = run_and_collect(self.app, cancel_many, ids=[job_id], keep_steps=True, dry_run=dry_run)
+            return {UUID(result.id) for result in results if not result.why}
+
+        preview = cancel(dry_run=True)
+        changes = cancel(dry_run=False)
+        if preview != changes:
+            raise Violation(f"the preview of cancelling {name} has named other jobs than the result")
+        self._note_cancelled(self.model.jobs[changed] for changed in changes)
+        for changed in changes:
+            self.model.jobs[changed].keeps_steps = True
 
     def _note_cancelled(self, jobs: Iterable[KnownJob]) -> None:
         for job in jobs:

@@ -39,7 +39,7 @@ def test_random_test_scenarios_can_include_every_kind_of_action():
 
 @pytest.mark.slow
 def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: Stage):
-    for seed in range(20):
+    for seed in range(30):
         sqlite_stage.run(seed)
 
     assert {*OPTIONS, "tx", "shared chunk"} - (+sqlite_stage.effects).keys() == set()

@@ -3,10 +3,11 @@
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
+from uuid import UUID
 
 from relet import App
-from relet.operations import queues
-from relet.operations.python import run_operation
+from relet.operations import jobs, queues
+from relet.operations.python import run_and_collect, run_operation
 from relet.runtime.clock import SECOND
 from tests.explorer.history import PENDING, UNFINISHED
 from tests.explorer.tasks import RATE
@@ -33,6 +34,12 @@ def _bulk_and_undo(app: App, verb: str, **options: object) -> None:
     app.bulk.undo(app.bulk.start(verb, queue="default", **options).id)
 
 
+def _keep_steps(app: App, job_id: UUID) -> list[UUID]:
+    """Cancel a job with `keep_steps`, and return all the jobs that this has cancelled."""
+    changes = run_and_collect(app, jobs.cancel_many, ids=[job_id], keep_steps=True)
+    return [UUID(change.id) for change in changes if change.done]
+
+
 def _drain_and_resume(app: App) -> None:
     app.queues["default"].drain()
     app.queues["default"].resume()
@@ -41,6 +48,7 @@ def _drain_and_resume(app: App) -> None:
 ACTIONS = {
     # One job
     "cancel": Action(lambda app, job: app.job(job).cancel(), UNFINISHED, discards=True),
+    "keep steps": Action(_keep_steps, UNFINISHED, discards=True),
     "snooze": Action(lambda app, job: app.jobs.snooze(job, "5m"), PENDING),
     "hurry": Action(lambda app, job: app.jobs.snooze(job), PENDING),
     "prioritize": Action(lambda app, job: app.jobs.prioritize(job, "high"), PENDING),

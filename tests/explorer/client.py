@@ -163,6 +163,8 @@ class Client(Process):
         answer = action.perform(self.app, job.id) if action.states else action.perform(self.app)
         if operation.action == "cancel" and answer:
             job.cancelled = min(job.cancelled, history.moment())
+        if operation.action == "keep steps":
+            history.kept.update(answer)
         if operation.action == "purge":
             check_purge(history, began, answer.skipped)
         if operation.action == "pause":

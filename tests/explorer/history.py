@@ -145,6 +145,8 @@ class History:
         """The idempotency keys of the steps that have handled each message, in the order of handling."""
         self.payments: dict[UUID, set[str]] = defaultdict(set)
         self.refunds: set[str] = set()
+        self.kept: set[UUID] = set()
+        """The jobs that were cancelled with `keep_steps`."""
         self.cancelled_children: set[str] = set()
         """The calls for which `flow.cancel` has returned True."""
 

@@ -47,7 +47,7 @@ FEATURES = {
     "bulk": Feature(
         ("bulk cancel", "bulk snooze", "bulk prioritize", "bulk retry", "bulk delete", "again", "resolve dead")
     ),
-    "flows": Feature(("undo", "cancel")),
+    "flows": Feature(("undo", "cancel", "keep steps")),
     "mailbox": Feature(),
     "schedule": Feature(("pause schedule", "resume schedule")),
     "outbox": Feature(("drain", "delete")),

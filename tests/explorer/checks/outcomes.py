@@ -108,13 +108,17 @@ def _was_rightly_refused(history: History, job: Job) -> bool:
 
 
 def _check_sagas(history: History, app: App) -> Violations:
-    """Check that a flow has paid once if it succeeded, and has refunded everything if it was cancelled."""
+    """Check that a flow has paid once if it succeeded, and has refunded everything unless it keeps its steps."""
     if history.jobs_in(*UNFINISHED) or any(job.is_undo for job in history.jobs_in("cancelled")):
         return
     for job in history.jobs_in("succeeded", "cancelled"):
         if job.task != "saga":
             continue
-        if len(history.payments[job.id] - history.refunds) != (1 if job.has_succeeded else 0):
+        if job.id in history.kept:
+            # Only a flow that was undone and then retried has earlier payments, which it may have refunded.
+            if not history.has_attempted("retry") and history.payments[job.id] & history.refunds:
+                yield "a flow that keeps its steps was undone", job.label
+        elif len(history.payments[job.id] - history.refunds) != (1 if job.has_succeeded else 0):
             yield f"a {job.state} flow has the wrong payments", job.label
         if job.has_succeeded and job.label in history.cancelled_children:
             yield "flow.cancel returned True for a child that succeeded", job.label
