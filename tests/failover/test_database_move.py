@@ -18,7 +18,7 @@ from tests.docs.pages import ROOT
 from tests.support.postgres import PostgresServer, find_binaries
 from tests.support.waiting import until
 
-GUIDE = (ROOT / "docs/how-to/postgresql.md").read_text()
+GUIDE = "".join((ROOT / f"docs/how-to/{page}.md").read_text() for page in ("postgresql", "backups"))
 SETTINGS = {"wal_level": "logical", "fsync": "off", "wal_retrieve_retry_interval": "100ms"}
 
 
@@ -78,7 +78,7 @@ def add_work(url: str, n: int) -> None:
 
 
 def restore(folder: Folder, url: str) -> None:
-    steps, cleanup = scripts_under("Restore your whole database")
+    steps, cleanup = scripts_under("Your whole PostgreSQL database")
     shell(folder, """pg_dump -Fc -f shop.dump "$RELET_URL"; psql "$RELET_URL" -c 'truncate written, relet.ready'""")
 
     error = shell(folder, steps.partition("\n")[2], fails=True)

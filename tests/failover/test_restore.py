@@ -1,7 +1,6 @@
 """Follow the guide's steps to back up a busy store and to restore it. No invoice may be written twice."""
 
 import os
-import re
 import shlex
 import shutil
 import subprocess
@@ -15,21 +14,20 @@ import pytest
 from relet import App
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT
+from tests.failover.test_backup_guide import commands_under
 from tests.support.postgres import find_binaries
 from tests.support.waiting import until
 
 CUSTOMERS, MONTHS = 6, 20
 INVOICES_OF_FLOWS = CUSTOMERS * MONTHS * 4
-GUIDE = (ROOT / "docs/how-to/postgresql.md").read_text().partition("## Backup and restore")[2].partition("\n## ")[0]
 WORKER = ("-m", "relet", "worker", "-A", "tests.failover.billing:app", "--lease", "5s", "--log-level", "warning")
 
 
-def run_commands(text: str, folder: Folder, backup: Path) -> None:
-    """Run the commands that a part of the guide prints, with this store's URL and backup."""
-    commands = re.findall(r"^\$ (.+)$", text, re.MULTILINE)
+def run_commands(commands: list[str], folder: Folder, backup: Path) -> None:
+    """Run commands of the guide with this store's URL and backup."""
     assert commands
     for command in commands:
-        words = [folder.variables["RELET_URL"] if "://" in word else word for word in shlex.split(command)]
+        words = [folder.variables["RELET_URL"] if word == "$RELET_URL" else word for word in shlex.split(command)]
         words = [str(backup) if word.startswith("/backup/") else word for word in words]
         if words[0] == "relet":
             folder.python("-m", *words)
@@ -38,16 +36,14 @@ def run_commands(text: str, folder: Folder, backup: Path) -> None:
 
 
 def restore(folder: Folder, backup: Path) -> None:
-    steps, _, afterwards = GUIDE.partition("\n### ")
-    if (url := folder.variables["RELET_URL"]).startswith("sqlite"):
+    if folder.variables["RELET_URL"].startswith("sqlite"):
         shutil.copy(backup, folder.path / "jobs.db")
         for name in ("jobs.db-wal", "jobs.db-shm"):
             (folder.path / name).unlink(missing_ok=True)
     else:
-        with psycopg.connect(url) as owner:
-            owner.execute(re.findall("`(alter schema .+?)`", steps)[0])
-        run_commands(steps, folder, backup)
-    run_commands(afterwards, folder, backup)
+        run_commands(*commands_under("PostgreSQL"), folder, backup)
+    _, drop_missed_runs, *_ = commands_under("Review the restored work")
+    run_commands(drop_missed_runs, folder, backup)
 
 
 @pytest.mark.system

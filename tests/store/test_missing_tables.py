@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import subprocess
 import sys
 from contextlib import closing
@@ -200,7 +201,7 @@ def follow_the_guide(database: SharedDatabase, folder: Path, backup_file: Path |
         files = [folder / "shop.db", *([backup_file] if backup_file else [])]
         subprocess.run([sys.executable, "-c", script, *files], input=b"y\n", check=True)
     else:
-        database.execute(next(block.text for block in GUIDE if block.language == "sql"))
+        database.execute(re.findall("'(alter schema .+?)'", (ROOT / "docs/how-to/backups.md").read_text())[0])
         if backup_file:
             subprocess.run(["pg_restore", "--single-transaction", "--dbname", database.url, backup_file], check=True)
     bring_up_to_date(database.url)

@@ -1,6 +1,5 @@
 """A schedule's job for one due time has the same id in a restored store, and in no other."""
 
-import re
 from uuid import UUID
 
 from relet.clock import HOUR, SECOND
@@ -8,7 +7,6 @@ from relet.job.state import State
 from relet.rules.schedules.schedule import ScheduleKind
 from relet.runtime.clock import derived_id, time_of_id
 from relet.store.port.store import Store
-from tests.docs.pages import ROOT
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_backfill import backfill
 from tests.store.contract.test_schedule_overlap import run_one_at_a_time
@@ -48,9 +46,7 @@ def test_another_store_gives_the_same_due_time_another_id(store: Store, bed: Bed
 
     bed.restore()
     origin = store.insights.origin()
-    guide = (ROOT / "docs/how-to/postgresql.md").read_text()
-    (statement,) = re.findall(r"`(update relet\.origin .*?)`", guide)
-    bed.rows(statement)
+    bed.rows("update relet.origin set name = 'copy-staging'")
     staging = fired_ids(store)
     bed.rows(f"update relet.origin set name = '{origin}'")  # Later tests use the same database.
 
