@@ -271,10 +271,9 @@ class StoreOverrideMixin(ConnectionMixin):
         is_test_store = self._is_overridden or self._store_chosen_by_test or ":memory:" in self.url
         if name and not is_test_store and store.insights.origin() != COPY_PREFIX + name:
             raise SettingsError(
-                f"Store {self.settings.shown_url} has not been detached as the copy {name!r}, so it may hold its "
-                "original's jobs and receivers. Nothing was run. If it is the original, correct the URL, or remove the "
-                f"setting copy_name ({self.settings.source('copy_name')}). If it is a copy, delete everything in it "
-                "with: relet detach ADDRESS"
+                f"The store has not been detached as the copy {name!r}, so it may hold its original's jobs and receivers. "
+                "Nothing was run. If it is the original, correct the store's URL, or remove the setting copy_name. "
+                "If it is a copy, delete everything in it with: relet detach ADDRESS"
             )
 
     def _switch_if_called_by_test(self) -> bool:
