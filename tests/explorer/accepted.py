@@ -13,7 +13,7 @@ ACCEPTED = {
         "An operator retries a dead job while another cancels its waiting child with the same unique key. Whichever is "
         "rolled back is repeated."
     ),
-    r"deadlock: cancel in lock_(waiting|scheduled|ready), purge in erase_control": (
+    r"deadlock: (cancel|cancel all|keep steps) in lock_(waiting|scheduled|ready), purge in erase_control": (
         "A job that was cancelled in its last run is cancelled again while it is purged. Whichever is rolled back is repeated."
     ),
     r"deadlock: (?=.* in gate_new)([^,]+ in (gate_new|gate_lock|enqueue_single)(, |$))+": (

@@ -15,7 +15,7 @@ from tests.work.flows.test_keep_steps import Shop
 
 __all__ = ["bearer", "token"]
 
-WARNING = "This can undo the finished steps of 2 flows."
+WARNING = "This cancellation can undo the finished steps of 2 flows."
 ADVICE = "To keep them, use: relet jobs cancel --keep-steps"
 
 

@@ -23,6 +23,8 @@ from relet.store.port.store import Store
 CANCEL = StateRule(
     [*PENDING_STATES, State.RUNNING], "cancelled", "it has ended: {}", {State.RUNNING: "asked to cancel"}
 )
+MAX_FAMILY_JOBS = 1_000
+"""The most jobs that `keep_steps` cancels in one transaction, unless they all belong to one selected job's family."""
 
 
 class Cancellation(Change, frozen=True):
@@ -69,7 +71,8 @@ def undo_warning(flows: int, *, is_done: bool = False, is_partial: bool = False)
     """Return the warning that a cancellation can undo this many flows, or "" if there are none."""
     if not flows:
         return ""
-    warning = f"This can undo the finished steps of {'at least ' if is_partial else ''}{plural(flows, 'flow')}."
+    count = f"{'at least ' if is_partial else ''}{plural(flows, 'flow')}"
+    warning = f"This cancellation can undo the finished steps of {count}."
     return warning if is_done else f"{warning} To keep them, use: relet jobs cancel --keep-steps"
 
 
@@ -118,9 +121,15 @@ class Canceller:
 
         return (Part([job for job in part.items if not is_spared(job)], part.cursor) for part in parts)
 
-    def _cancel_batch(self, batch: list[SelectedJob]) -> list[Change]:
-        states = self.cancel([job.id for job in batch if job.id not in self._reported])
-        return self._unreported({job_id: CANCEL.result(job_id, state) for job_id, state in states.items()})
+    def _cancel_batch(self, batch: list[SelectedJob]) -> Iterator[Change]:
+        job_ids = [job.id for job in batch if job.id not in self._reported]
+        may_split = self._keep_steps and len(job_ids) > 1
+        if may_split and len(self._call.store.insights.family(job_ids).jobs) > MAX_FAMILY_JOBS:
+            yield from self._cancel_batch(batch[: len(batch) // 2])
+            yield from self._cancel_batch(batch[len(batch) // 2 :])
+        elif job_ids:
+            states = self.cancel(job_ids)
+            yield from self._unreported({job_id: CANCEL.result(job_id, state) for job_id, state in states.items()})
 
     def _preview(self, batch: list[SelectedJob]) -> list[Change]:
         previews = {job.id: CANCEL.preview(job) for job in batch if job.id not in self._reported}

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from relet import App, Flow
-from relet.operations.bulk import BATCH_SIZE
+from relet.operations.cancels import MAX_FAMILY_JOBS
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.support.waiting import until
@@ -135,7 +135,7 @@ def test_dead_child_flow_loses_its_jobs_and_can_still_be_undone_on_request(app: 
 @pytest.mark.slow
 @pytest.mark.parametrize("by_id", [False, True])
 def test_counts_cover_each_job_once_across_pages(app: App, shop: Shop, t: Harness, by_id: bool):
-    size = 3 * BATCH_SIZE
+    size = MAX_FAMILY_JOBS + 1
 
     @app.task
     def wholesale(flow: Flow) -> None:
