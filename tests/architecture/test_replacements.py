@@ -20,7 +20,7 @@ DOCUMENTED = {
     "NumPy": "generator.state",
     "prometheus_client": "metric.samples",
     "psycopg": "successor.autocommit successor.prepare_threshold",
-    "Python": "current_main.__file__ current_main.__spec__ extend.epilog parser.epilog sys.excepthook sys.stderr "
+    "Python": "current_main.__file__ current_main.__spec__ extend.epilog parser.epilog extend.epilog sys.excepthook sys.stderr "
     "sys.stdin sys.stdout",
     "Sentry": "sentry.get_current_scope().span",
     "SQLAlchemy": "session.expire_on_commit",
