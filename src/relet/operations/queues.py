@@ -157,8 +157,8 @@ class Purged(Record, frozen=True):
     purged: int
     skipped: int = 0
     """The jobs that were not cancelled, because another transaction had locked them. Purge again to cancel them."""
-    flows_to_undo: int = 0
-    """The number of flows whose finished steps this can undo."""
+    flows_to_undo: int | None = None
+    """With `dry_run`, the number of flows whose finished steps the purge can undo."""
 
 
 @act("queues.purge", "/queues/{name}/purge")
@@ -171,8 +171,8 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
     now = call.store.now()
     created_before = up_to(parse_past_time(params.as_of, now, name="as_of") or now)
     spares_deliveries = name == webhook.QUEUE and (params.spare_deliveries or is_shared_with_deliveries(call, name))
-    flows_to_undo = count_flows_to_undo_by_purge(call.store, [name], created_before)
     if params.dry_run:
+        flows_to_undo = count_flows_to_undo_by_purge(call.store, [name], created_before)
         row = call.store.insights.queue(name, CAP)
         row = without_deliveries(call.store, row) if spares_deliveries else row
         return Purged(name, row.ready + row.scheduled + row.waiting, flows_to_undo=flows_to_undo)
@@ -188,7 +188,7 @@ def purge(call: Invocation, params: PurgeQueue) -> Purged:
             parts = _purge_windows(call.store)
             left = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in parts)
             if not left or purged == before_pass:
-                return Purged(name, purged, skipped=left, flows_to_undo=flows_to_undo)
+                return Purged(name, purged, skipped=left)
 
 
 def describe_skipped(count: int) -> str:
