@@ -30,7 +30,7 @@ from relet.operations.bulk_steps import (
     step,
     with_visibility,
 )
-from relet.operations.cancels import UndoCount
+from relet.operations.cancels import UndoCount, may_be_in_flow
 from relet.operations.matching import JobQuery, build_matcher, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
@@ -143,7 +143,7 @@ def preview(call: Invocation, params: StartBulk) -> BulkPreview:
         if params.verb == "retry":
             dependents |= call.store.insights.skipped_dependents([row.id for row in rows])
         if params.verb == "cancel":
-            undo_count.add(call.store, (row.id for row in rows))
+            undo_count.add(call.store, (row.id for row in rows if may_be_in_flow(row)))
         call.yield_connection()
     undoable = kind_of(request).undo is not None
     return BulkPreview(

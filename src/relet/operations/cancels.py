@@ -18,6 +18,7 @@ from relet.operations.operation import Invocation
 from relet.operations.selection import ManyJobs, SelectedJob, StateRule, select_jobs
 from relet.records.formatting import plural
 from relet.records.jobs import Change
+from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 CANCEL = StateRule(
@@ -62,6 +63,11 @@ class UndoCount:
         return len(self._flows)
 
 
+def may_be_in_flow(row: JobRow) -> bool:
+    """Return whether a job is a child job, or has been claimed and so may be a flow with steps."""
+    return row.epoch > 0 or options_of(row.options).flow is not None
+
+
 def count_flows_to_undo(store: Store, job_id: bytes) -> int:
     """Return the number of flows that cancelling this job can undo."""
     return len(store.insights.family([job_id]).flows_to_undo)
@@ -86,14 +92,13 @@ class Canceller:
         self._keep_steps = keep_steps
         self._reported = set[bytes]()
         """With `keep_steps`, the jobs of earlier batches and their families."""
-        self.undo_count = UndoCount()
+        self._undo_count = UndoCount()
 
     def cancel(self, job_ids: Sequence[bytes]) -> Mapping[bytes, State | None]:
         """Cancel these jobs, and return the previous state of each, in order. `keep_steps` adds their families."""
         store = self._call.store
         if self._keep_steps:
             return store.cancel_keeping_steps(job_ids, self._reason, self._call.by, self._grace_us)
-        self.undo_count.add(store, job_ids)
         states = store.cancel_many(job_ids, self._reason, self._call.by, self._grace_us)
         return {job_id: states[job_id] for job_id in job_ids}
 
@@ -105,7 +110,7 @@ class Canceller:
         changes = bulk.apply_in_batches(
             self._call, parts, self._cancel_batch, CANCEL.preview, dry_run=params.dry_run, preview_batch=self._preview
         )
-        return Cancellations(*astuple(changes), flows_to_undo=self.undo_count.total)
+        return Cancellations(*astuple(changes), flows_to_undo=self._undo_count.total)
 
     def _sparing_undos(self, parts: Iterable[Part[SelectedJob]]) -> Iterator[Part[SelectedJob]]:
         """Leave out undo jobs. With `keep_steps`, also leave out their child jobs, so that a due undo can finish."""
@@ -128,6 +133,7 @@ class Canceller:
             yield from self._cancel_batch(batch[: len(batch) // 2])
             yield from self._cancel_batch(batch[len(batch) // 2 :])
         elif job_ids:
+            self._count_undos(batch)
             states = self.cancel(job_ids)
             yield from self._unreported({job_id: CANCEL.result(job_id, state) for job_id, state in states.items()})
 
@@ -136,9 +142,12 @@ class Canceller:
         if self._keep_steps:
             family = self._call.store.insights.family(previews).jobs
             previews |= {job_id: bulk.refused(id_text(job_id), "", family[job_id]) for job_id in sorted(family)}
-        else:
-            self.undo_count.add(self._call.store, previews)
+        self._count_undos(batch)
         return self._unreported(previews)
+
+    def _count_undos(self, batch: list[SelectedJob]) -> None:
+        if not self._keep_steps:
+            self._undo_count.add(self._call.store, (job.id for job in batch if job.row and may_be_in_flow(job.row)))
 
     def _unreported(self, results: Mapping[bytes, Change]) -> list[Change]:
         new = [result for job_id, result in results.items() if job_id not in self._reported]

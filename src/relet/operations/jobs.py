@@ -19,7 +19,7 @@ from relet.job.state import State
 from relet.job.steps import PUBLISHED_NAME, checked_name
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.cancels import CANCEL, Cancellation, Cancellations, Canceller
+from relet.operations.cancels import CANCEL, Cancellation, Cancellations, Canceller, count_flows_to_undo
 from relet.operations.matching import (
     JobQuery,
     Page,
@@ -289,14 +289,17 @@ def cancel(call: Invocation, params: CancelJob) -> Cancellation:
     """
     canceller = Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps)
     states: dict[bytes, State | None] = {}
+    flows_to_undo = 0
 
     def cancel_one(job_id: bytes) -> State | None:
+        nonlocal flows_to_undo
+        flows_to_undo = 0 if params.keep_steps else count_flows_to_undo(call.store, job_id)
         states.update(canceller.cancel([job_id]))
         return states.pop(job_id)
 
     change = change_one(call, params.id, CANCEL, cancel_one)
     call.audit.done = change.done + len(states)
-    return Cancellation(*astuple(change), flows_to_undo=canceller.undo_count.total, also_cancelled=len(states))
+    return Cancellation(*astuple(change), flows_to_undo=flows_to_undo, also_cancelled=len(states))
 
 
 class CancelJobs(ManyJobs):
