@@ -25,8 +25,8 @@ def failing(app, error=ConnectionRefusedError, **options):
 @pytest.mark.parametrize(
     ("options", "written"),
     [
-        ({"retry": Retry(give_up_on=(KeyError,))}, "Retry(3, outage=10, retry_after=True)"),
-        ({"max_attempts": 2}, "Retry(2, outage=10, retry_after=True), and no max_attempts"),
+        ({"retry": Retry(give_up_on=(KeyError,))}, "add outage=10, retry_after=True to that policy"),
+        ({"max_attempts": 2}, "or max_attempts, write retry=Retry(2, outage=10, retry_after=True)"),
         ({"retry": 12}, "Retry(12, outage=24, retry_after=True)"),
     ],
 )

@@ -106,6 +106,7 @@ def test_finished_step_is_not_repeated(shop, method, is_from_earlier_release):
     shop.deploy("charge_card", body)
     (checked,) = check(shop.release.app)
     assert (checked.ok, checked.unasked, checked.goes_on) == (True, (), ())
+    assert [line.replace("start:", "") for line in checked.renamed] == ["charge (now charge_card)"]
     shop.finish()
     assert shop.amounts == [1, 2]
 
@@ -145,6 +146,21 @@ def test_any_former_name_is_found(shop, method, task_name, function_names):
         shop.work(HOUR)
     shop.finish()
     assert shop.amounts == [1, 2]
+
+
+@one_engine
+@pytest.mark.parametrize("is_open", [False, True])
+def test_check_fails_if_a_step_of_an_earlier_release_cannot_be_told_from_a_named_one(shop, is_open):
+    shop.is_down = is_open
+    shop.deploy("charge", lambda flow, charge: flow.step(charge.call(1)), "billing.take_payment")
+    shop.begin()
+    shop.forget_naming()
+    shop.deploy("charge_card", lambda flow, charge: flow.step(charge.call(1)), "billing.take_payment")
+    (checked,) = check(shop.release.app)
+    assert not checked.ok
+    assert (
+        checked.replaced == ("charge (replaced by charge_card)",) if is_open else checked.inserted == ("charge_card",)
+    )
 
 
 def two_calls(method: Callable, *names: str | None) -> Callable:
