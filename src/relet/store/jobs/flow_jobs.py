@@ -108,13 +108,15 @@ def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
     return [stored.get((row.name, row.key), row) for row in rows]
 
 
-def cancel_late_children(tx: Tx, flow_id: bytes, children: Sequence[NewJob], reason: str) -> None:
+def cancel_late_children(tx: Tx, flow_id: bytes, children: Sequence[NewJob]) -> None:
     """Keep the child jobs that a flow has enqueued after its cancel request from starting, if it keeps its steps.
 
-    Such a flow has no undo job, which would cancel them.
+    Such a flow has no undo job, which would cancel them. The request is read here, because the statement that locked the
+    flow does not see one that was committed while it waited.
     """
-    if flows_among(tx, [flow_id])[0].undo_id is None:
-        request = {"reason": reason, "by": "its flow", "grace_us": 0}
+    requests = tx.all("cancel_reason", job_id=flow_id)
+    if requests and flows_among(tx, [flow_id])[0].undo_id is None:
+        request = {"reason": requests[0][0], "by": "its flow", "grace_us": 0}
         tx.many("cancel_request", [{"job_id": child.id, **request} for child in children])
 
 

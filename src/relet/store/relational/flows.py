@@ -80,8 +80,7 @@ class FlowMethods(EventRetentionMethods, ABC):
                 return recorded
             answers = enqueue_in(tx, jobs, batches, flow_id=records[0].row.job_id)
             share_events(tx, records)
-            if recorded[0].cancel is not None:
-                cancel_late_children(tx, records[0].row.job_id, jobs, recorded[0].cancel)
+            cancel_late_children(tx, records[0].row.job_id, jobs)
         self._resolve_after_commit(jobs, answers)
         return recorded
 
