@@ -107,5 +107,7 @@ def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[Step
             yield f"It was undone: {steps}. See the steps: relet flows watch {job_id}"
         case State.DEAD | State.CANCELLED:
             yield f"Its undo job is {state}, so some steps were not undone. See why: relet why {id_text(undo_id)}"
+        case State.SCHEDULED:
+            yield f"It is being undone, but its undo job is held or waits. See until when: relet why {id_text(undo_id)}"
         case _:
             yield f"It is being undone. Follow it: relet flows watch {job_id}"
