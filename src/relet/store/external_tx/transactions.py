@@ -371,7 +371,7 @@ class Transactions:
                     f"written in a transaction of the store's own file. Nothing was written. {OUTBOX_ADVICE}"
                 )
             self._check_library(kind)
-        if list(external.execute("select 1 from sqlite_master where name = 'relet_job'", {})):
+        if self._has_tables(external):
             return
         from relet.store.sqlite.migrate import intact_version
 
@@ -383,6 +383,19 @@ class Transactions:
                 "creating them. Nothing was written. Call app.open() once before you begin the transaction."
             )
         self._open_store()
+
+    def _has_tables(self, external: ExternalConnection) -> bool:
+        """Return whether the SQLite file has Relet's tables. In an open transaction, this takes the write lock."""
+        if not external.in_transaction:
+            return bool(list(external.execute("select 1 from sqlite_master where name = 'relet_job'", {})))
+        # Ask with a write, because a transaction that has read fails at once instead of waiting for the write lock.
+        try:
+            external.execute("delete from relet_job where 0", {})
+        except Exception as error:
+            if missing_table_error("sqlite", self.location.url, error) is None:
+                raise
+            return False
+        return True
 
     def _check_library(self, kind: str) -> None:
         from relet.store.sqlite.library import LIBRARIES
