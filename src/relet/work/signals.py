@@ -18,6 +18,7 @@ from relet.formats.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
 from relet.runtime.clock import SECOND, Clock, SystemClock
 from relet.runtime.platform.greenlets import was_patched_too_late
+from relet.runtime.platform.processes import dump_stacks_at_crash
 from relet.runtime.threads import Thread
 from relet.work.system import announcement
 from relet.work.system.fork_safety import DefaultSigtermInForks
@@ -219,10 +220,11 @@ def refuse_late_monkey_patching() -> None:
 
 
 def enable_stack_dumps() -> None:
-    """Make SIGQUIT and SIGUSR2 print the stack of every thread to stderr, even while the interpreter hangs.
+    """Make SIGQUIT, SIGUSR2 and a crash print the stack of every thread to stderr, even while the interpreter hangs.
 
     SIGQUIT then terminates the process as usual. After SIGUSR2 the process continues.
     """
+    dump_stacks_at_crash()
     if hasattr(faulthandler, "register"):
         # Restore the default action, because shell scripts start background processes with SIGQUIT ignored.
         signal.signal(signal.SIGQUIT, signal.SIG_DFL)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from relet.formats.duration import format_us
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
-from relet.operations.problems.snapshot import Snapshot
+from relet.operations.problems.snapshot import LOST_WORKER_US, Snapshot
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
 from relet.rules.monitoring.health import CRITICAL_JOBS, STALE_TURNS
@@ -81,7 +81,8 @@ def lost_workers(snapshot: Snapshot) -> Problems:
     lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and not worker.sends_only]
     died = [worker for worker in snapshot.ended_workers if worker.end_cause not in CLEAN_EXITS]
     yield from (_lapsed(workers, snapshot) for workers in _by_host(lapsed))
-    yield from map(_died, _by_host(died))
+    crashes = snapshot.store.insights.crashing_tasks(snapshot.now - LOST_WORKER_US) if died else []
+    yield from (_died(workers, crashes) for workers in _by_host(died))
 
 
 def _by_host(workers: Iterable[WorkerInfo]) -> list[list[WorkerInfo]]:
@@ -117,12 +118,15 @@ def _lost_at(worker: WorkerInfo) -> int:
     return to_epoch_us(worker.renewed_at)
 
 
-def _died(workers: Sequence[WorkerInfo]) -> Problem:
+def _died(workers: Sequence[WorkerInfo], crashes: Sequence[tuple[bytes, str]]) -> Problem:
     last = workers[-1]
     if len(workers) == 1:
         what = f"worker {last.name} died: {last.end_cause}"
     else:
         what = f"{len(workers)} workers on {last.host} died, the last one because {last.end_cause}"
+    session_ids = {worker.id.bytes for worker in workers}
+    if tasks := sorted({task for session_id, task in crashes if session_id in session_ids}):
+        what += f"; {', '.join(tasks)} ran there, and has also crashed a process of its own"
     advice = f"look for the cause in the logs on {last.host}"
     since_at = min(map(_lost_at, workers))
     quiet = sum(to_epoch_us(worker.started_at) > since_at for worker in workers) < CRASH_LOOP_DEATHS

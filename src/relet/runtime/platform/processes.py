@@ -1,13 +1,14 @@
-"""Portable helpers for processes: register fork hooks, survive SIGUSR1, wait for Ctrl-C, and report features that
-Windows cannot support.
+"""Portable helpers for processes: register fork hooks, survive SIGUSR1, dump the stacks at a crash, wait for Ctrl-C,
+and report features that Windows cannot support.
 """
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import signal
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from threading import Event
 
 HAS_POSIX_PROCESSES = hasattr(os, "fork")
@@ -48,6 +49,21 @@ def sigusr1_blocked() -> Generator[None]:
     finally:
         if not was_blocked:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGUSR1})
+
+
+def dump_stacks_at_crash() -> None:
+    """Make a crash in native code print the stack of every thread to stderr, unless something handles SIGSEGV already.
+
+    That may be the application's own `faulthandler`. It may also be a runtime such as Java or wasmtime, which recovers
+    from such faults only if its handler comes first. So call this before the application is imported, where possible.
+    """
+    with suppress(AttributeError, ImportError, OSError, RuntimeError, ValueError):  # There may be no ctypes or stderr.
+        import ctypes
+
+        # Unlike `signal.getsignal`, this function of Python's C API sees a handler that native code has installed.
+        get_handler = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
+        if not get_handler(signal.SIGSEGV):
+            faulthandler.enable()
 
 
 def wait_interruptibly(event: Event) -> None:

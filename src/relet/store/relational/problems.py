@@ -39,6 +39,7 @@ from relet.store.schedules.reading import schedule_row_of, with_dormancy
 
 MAX_LOSING_TASKS = 50
 MAX_EXITS = 1_000
+MAX_SUSPECTS = 5_000
 MAX_LANES = 10
 LANE_SAMPLE = 1_000
 """How many jobs are examined at each end of a lane, which is the ready jobs of one queue and priority."""
@@ -163,6 +164,14 @@ class ProblemReading(StoreMethods):
         """Return how the most recent workers have ended, the latest first. Those that only send webhooks are left out."""
         rows = self._read_rows("problem_last_exits", task=json.dumps([webhook.TASK]), limit=MAX_EXITS)
         return [WorkerExit(json.loads(queues), bool(is_burst), cause) for queues, is_burst, cause in rows]
+
+    def crashing_tasks(self, since_at: int) -> list[tuple[bytes, str]]:
+        """Return the session id and the task for each job that was lost with a worker, and has also crashed alone.
+
+        At most `MAX_SUSPECTS` jobs are checked, of the workers that have died since `since_at`.
+        """
+        rows = self._read_rows("problem_crashing_tasks", since_at=since_at, cap=MAX_SUSPECTS)
+        return [(session_id, task) for session_id, task in rows]
 
     def drain_starts(self) -> list[tuple[list[str], int]]:
         """Return the queues of each worker that is draining or stopping, and since when it does."""

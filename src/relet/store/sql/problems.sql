@@ -299,6 +299,15 @@ where g.limit_name = :rule and g.key = '' and g.paused_until > relet.now_us()
 select s.queues, s.is_burst, s.end_cause from relet.session s
 where s.ended_at is not null and s.tasks <> :task order by s.ended_at desc, s.id desc limit :limit;
 
+-- name: problem_crashing_tasks
+-- Return the sessions that have died since a time, each with the tasks of its jobs that have crashed an isolated process.
+select distinct c.session_id, j.task
+from (select u.session_id, u.job_id from relet.session s
+      lookup join relet.suspect u on u.session_id = s.id
+      where s.ended_at >= :since_at limit :cap) c
+lookup join relet.attempt a on a.job_id = c.job_id and a.outcome = 'crash'
+lookup join relet.job j on j.id = c.job_id;
+
 -- name: problem_lanes
 -- Return the ranks of a queue's ready jobs, the lowest priority first (one primary key probe for each).
 with recursive lane(rank, n) as (

@@ -22,6 +22,7 @@ from relet.formats.textsafe import describe
 from relet.introspection.heap import live_files
 from relet.introspection.stdlib import forget_exit_handlers, run_exit_handlers
 from relet.logs.output import print_at_once
+from relet.runtime.platform.processes import dump_stacks_at_crash
 from relet.work.executors import guard
 from relet.work.executors.child_main import ChildJobServer
 from relet.work.executors.child_protocol import Preload, Preloaded
@@ -45,6 +46,7 @@ def serve_forks(fd: int, main_module: str, main_file: str) -> None:
     returns at once.
     """
     print_at_once()
+    dump_stacks_at_crash()
     main = MainModule(main_module, main_file)
     preload = msgspec.json.decode(guard.read_frame(fd), type=Preload)
     # Set up logging as in any child process. Import-time logs are dropped, since the worker already logged them.
