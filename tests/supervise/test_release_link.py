@@ -4,6 +4,8 @@ import os
 import shutil
 import signal
 import sys
+import sysconfig
+import venv
 from contextlib import closing
 from pathlib import Path
 
@@ -196,7 +198,7 @@ def test_relative_url_in_the_code_keeps_the_old_release_and_opens_no_empty_store
         assert lost.returncode == 4
         assert lost.stderr.index("--folder") < lost.stderr.lower().index("start one")
         reloaded = site.relet("up", "reload", "--folder", str(state))
-        assert reloaded.returncode == 0
+        assert reloaded.returncode == 4
         assert "keeping the old release" in reloaded.stderr
         until(lambda: "WARNING  keeping the old release" in site.log)
         assert running_release(app) == 1
@@ -220,8 +222,8 @@ def test_worker_that_crashes_after_a_failed_reload_restarts_in_the_old_release(s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("command", "has_pwd"), [("reload", False), ("restart", True)])
-def test_command_that_leaves_the_old_release_running_says_so(site, command, has_pwd):
+@pytest.mark.parametrize(("command", "has_pwd", "status"), [("reload", False, 4), ("restart", True, 0)])
+def test_command_that_leaves_the_old_release_running_says_so(site, command, has_pwd, status):
     url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
     upload_both(site, url)
     if not has_pwd:
@@ -232,5 +234,34 @@ def test_command_that_leaves_the_old_release_running_says_so(site, command, has_
         assert "still runs" not in site.relet("up", command, "--folder", str(state)).stderr
         site.switch(2)
         done = site.relet("up", command, "--folder", str(state))
-        assert (done.returncode, running_release(app)) == (0, 1)
+        assert (done.returncode, running_release(app)) == (status, 1)
         assert f"still runs in {site.release(1)}" in done.stderr
+
+
+def add_environment(site: Site, number: int) -> None:
+    """Give a release a virtual environment whose package `library` knows the release's number."""
+    venv.create(site.release(number) / ".venv", symlinks=True)
+    (packages,) = site.release(number).glob(".venv/lib/*/site-packages")
+    (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+    (packages / "library.py").write_text(f"RELEASE = {number}\n" * number)  # Equal sizes could share bytecode.
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "config", [WORKER, WORKER + "command = \"sh -c 'python -m relet worker; true'\""], ids=["own", "command"]
+)
+def test_supervisor_with_the_links_python_never_mixes_the_code_and_packages_of_two_releases(site, config):
+    url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
+    for number in (1, 2):
+        tasks = "import library\n" + TASKS.format(url=url, number=f"{number} * 10 + library.RELEASE")
+        site.upload(number, {"relet.toml": config, "tasks.py": tasks})
+        add_environment(site, number)
+    site.switch(1)
+    python = site.current / ".venv/bin/python"
+    with site.supervising("--folder", str(state), state=state, python=python), closing(App(url)) as app:
+        assert running_release(app) == 11
+        site.switch(2)
+        assert site.relet("up", "restart", "--folder", str(state)).returncode == 0
+        assert running_release(app) == 11
+        assert site.relet("up", "reload", "--folder", str(state)).returncode == 0
+        until(lambda: running_release(app) == 22)

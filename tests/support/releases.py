@@ -43,9 +43,9 @@ class Site:
         return (self.shared / "up.log").read_text()
 
     @contextmanager
-    def supervising(self, *flags: str, state: Path):
+    def supervising(self, *flags: str, state: Path, python: Path | str = sys.executable):
         """Run `relet up`, which must create its control socket in `state`."""
-        command = [sys.executable, "-m", "relet", "up", *flags]
+        command = [python, "-m", "relet", "up", *flags]
         with (
             (self.shared / "up.log").open("w") as log,
             subprocess.Popen(command, cwd=self.current, env=self.env, stdout=log, stderr=log) as supervisor,

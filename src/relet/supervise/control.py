@@ -87,7 +87,7 @@ class Answer(msgspec.Struct, frozen=True):
     folder: bytes = b""
     """The supervisor's working directory, if it is known."""
     warning: str = ""
-    """A problem that did not stop the request. The supervisor has also logged it."""
+    """Why a reload went ahead in the old release. The supervisor has also logged it."""
 
 
 Reply = Callable[[Answer], None]

@@ -17,6 +17,7 @@ from socket import socket
 from typing import NamedTuple, Protocol
 
 from msgspec import DecodeError
+from msgspec.structs import replace
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, Rng
@@ -26,6 +27,7 @@ from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
 from relet.supervise.memory import ProcessUsage, oom_kills, usage
 from relet.supervise.program import EXIT_CONFIG_ERROR, EXIT_UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
+from relet.supervise.release_follower import ReleaseFollower
 from relet.supervise.slot import (
     Action,
     EmitEvent,
@@ -72,7 +74,14 @@ class Fleet:
     """
 
     def __init__(
-        self, selector: BaseSelector, record: ProcessRecord, printer: Printer, emit: Emitter, clock: Clock, rng: Rng
+        self,
+        selector: BaseSelector,
+        record: ProcessRecord,
+        printer: Printer,
+        emit: Emitter,
+        clock: Clock,
+        rng: Rng,
+        follower: ReleaseFollower | None = None,
     ) -> None:
         self.slots: dict[str, Slot] = {}
         self.children: dict[int, SlotProcess] = {}
@@ -88,6 +97,7 @@ class Fleet:
         self._emit = emit
         self.clock = clock
         self._rng = rng
+        self._follower = follower
         self._numbers: Iterator[int] = count(1)
         self._sockets: dict[tuple[str, int], socket] = {}
         self._deaths: list[Died] = []
@@ -278,10 +288,12 @@ class Fleet:
 
     def _launch(self, slot: Slot, number: int) -> None:
         program = slot.processes[number].program
+        python = self._follower.python_for(program) if self._follower else sys.executable
+        if program.command[0] == sys.executable:
+            program = replace(program, command=(python, *program.command[1:]))
+        variables = _environment(slot, number, python)
         try:
-            child = SlotProcess(
-                program, _environment(slot, number), self.record.workers_file(number), self._listening_socket(program)
-            )
+            child = SlotProcess(program, variables, self.record.workers_file(number), self._listening_socket(program))
         except (OSError, ValueError, StoreUnavailable) as error:
             self._on_exit(slot, number, ProcessEnd(NOT_FOUND, _describe_start_failure(program, error)))
             return
@@ -445,7 +457,7 @@ def _describe_start_failure(program: Program, error: Exception) -> str:
     return f"{command} cannot be started: {error.strerror}{filename}"
 
 
-def _environment(slot: Slot, number: int) -> dict[str, str]:
+def _environment(slot: Slot, number: int, python: str) -> dict[str, str]:
     """Return the environment variables for the process of one program instance.
 
     They tell the process which instance it is. They also give a worker a name that is stable across restarts, unless
@@ -453,7 +465,7 @@ def _environment(slot: Slot, number: int) -> dict[str, str]:
     interpreter even if no virtual environment is active.
     """
     slot_variables = {"SLOT": str(slot.index), "WORKER_INSTANCE": slot.name}
-    slot_variables["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", os.defpath)])
+    slot_variables["PATH"] = os.pathsep.join([str(Path(python).parent), os.environ.get("PATH", os.defpath)])
     if slot.program.treekill:
         slot_variables[strays.MARK] = strays.mark_of(number)
     # Without PYTHONUNBUFFERED, Python would buffer its output to a pipe until it exits.

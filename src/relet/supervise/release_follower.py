@@ -33,7 +33,7 @@ class _Release(NamedTuple):
 
 
 class ReleaseFollower:
-    """Moves the supervisor into the release that a link leads to, unless that would change the store or the Python."""
+    """Moves the supervisor into the release that a link leads to, unless it would lose the store or its Python."""
 
     def __init__(self, link: ReleaseLink, programs: Sequence[Program], stores_file: Path) -> None:
         """Workers list their SQLite files in `stores_file`, because only they know a URL that is written in code."""
@@ -83,6 +83,11 @@ class ReleaseFollower:
         self._switch_to(self._previous)
         return True
 
+    def python_for(self, program: Program) -> str:
+        """Return the Python of the release that a program starts in, even if the link leads to another by now."""
+        names_link = Path(program.cwd).is_relative_to(self._link.path)
+        return sys.executable if names_link else str(self._link.pinned(Path(sys.executable)))
+
     def _switch_to(self, release: _Release) -> None:
         _move_python_path(self._current.path, release.path)
         self._link.release = release.path
@@ -98,7 +103,10 @@ class ReleaseFollower:
         # The settings name a default file even if the application's code uses another store. That file does not exist.
         if store := min(filter(os.path.exists, abandoned), default=None):
             return _STORE_DIFFERS.format(path=store)
-        return _PYTHON_DIFFERS.format(path=self._python_target) if self._python.resolve() != self._python_target else ""
+        # If the supervisor was started through the link's Python, each release's processes get their own.
+        if Path(sys.executable).is_relative_to(self._link.path) or self._python.resolve() == self._python_target:
+            return ""
+        return _PYTHON_DIFFERS.format(path=self._python_target)
 
 
 def _configured_stores(programs: Sequence[Program]) -> Iterator[Path]:

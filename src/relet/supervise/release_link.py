@@ -33,6 +33,10 @@ class ReleaseLink:
         """Rewrite a path inside the release so that it leads through the link. Other paths stay as they are."""
         return self.path / path.relative_to(self.release) if path.is_relative_to(self.release) else path
 
+    def pinned(self, path: Path) -> Path:
+        """Rewrite a path that leads through the link so that it stays in the release. Other paths stay as they are."""
+        return self.release / path.relative_to(self.path) if path.is_relative_to(self.path) else path
+
     @property
     def releases(self) -> Path | None:
         """The folder of all releases, or None if this does not look like a link that a deploy changes.

@@ -65,7 +65,8 @@ class Supervisor:
         self._emit = emit
         self._patient = patient
         self._selector = DefaultSelector()
-        self.fleet = Fleet(self._selector, ProcessRecord(state_dir.folder), printer, emit, self.clock, jitter())
+        record = ProcessRecord(state_dir.folder)
+        self.fleet = Fleet(self._selector, record, printer, emit, self.clock, jitter(), follower)
         self._follower = follower
         self._requests = RequestHandler(self.fleet, read, self._escalate_shutdown, emit, follower)
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()

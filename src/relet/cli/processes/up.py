@@ -302,24 +302,26 @@ def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Na
     if request in (Reload, Restart):
         warn_about_incompatible_jobs(out)
     answer = send_request(args, request(names))
-    if answer.warning:
-        out.info(answer.warning)
-    elif request in (Reload, Restart, Start):
-        _warn_about_old_release(Path(os.fsdecode(answer.folder)), out)
+    old_release = answer.warning or _describe_old_release(Path(os.fsdecode(answer.folder)))
+    if old_release and request is Reload:
+        raise CommandError(Exit.REFUSED, "the reload did not deploy the new release; the old one goes on", old_release)
+    if old_release and request in (Restart, Start):
+        out.info(old_release)
     if request is Delete and out.form == "text":
         out.info(f"deleted {', '.join(names) or 'all'}, until the configuration is reloaded: relet up reload")
     else:
         print_slots(answer, out)
 
 
-def _warn_about_old_release(folder: Path, out: Output) -> None:
-    """Warn if the supervisor's folder is in another release than the link in which this command runs."""
+def _describe_old_release(folder: Path) -> str:
+    """Return a message if the supervisor's folder is in another release than the link in which this command runs."""
     link = ReleaseLink.find()
     if link and link.releases and folder.is_relative_to(link.releases) and not folder.is_relative_to(link.release):
-        out.info(
+        return (
             f"The supervisor still runs in {folder}, although {link.path} leads to {link.release}. Only `relet up "
             f"reload` follows the link, and only if `relet up` was started with the variable PWD set to {link.entered}."
         )
+    return ""
 
 
 def run_scale(args: Namespace, out: Output) -> None:

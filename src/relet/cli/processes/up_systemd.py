@@ -73,7 +73,7 @@ def _relet_behind(link: ReleaseLink) -> list[str]:
     python = link.through(Path(sys.executable))
     script = python.with_name("relet")
     # The script's first line names its release's own Python. A supervisor that was started through the link's Python
-    # would, after a deploy, restart the old release's workers with the new release's packages.
+    # would, after a deploy, import its own remaining modules from the new release.
     return [str(script)] if python.is_relative_to(link.path) and script.exists() else [str(python), "-m", "relet"]
 
 
