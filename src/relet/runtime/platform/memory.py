@@ -6,9 +6,13 @@ The files are described in the kernel's admin-guide/cgroup-v2, admin-guide/cgrou
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
+
+CAN_LIMIT_MEMORY: bool = sys.platform != "darwin"
+"""Whether a process can limit its memory. macOS refuses any limit below the many gigabytes that it has already mapped."""
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 OWN_CGROUPS = Path("/proc/self/cgroup")
