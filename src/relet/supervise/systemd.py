@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator, MutableMapping, Sequence
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from math import ceil
 from pathlib import Path
 from typing import NamedTuple
@@ -136,6 +136,8 @@ class Service(msgspec.Struct, frozen=True):
     """
     reload_command: Sequence[str] = ()
     """The command for `systemctl reload`. Unlike a signal, it waits, and fails if the new code cannot start."""
+    variables: Mapping[str, str] = {}
+    """The environment variables that lead to the application. `relet.env` overrides them."""
     title: str = ""
     """The project's name, if it differs from that of its folder."""
     sets_pwd: bool = False
@@ -173,6 +175,7 @@ def unit(service: Service) -> Iterator[str]:
         f"ExecReload={_command_line(service.reload_command)}{state_flag}",
         f"WorkingDirectory={folder}",
         *([f"Environment={_quote_argument(f'PWD={service.folder}')}"] if service.sets_pwd else []),
+        *(f"Environment={_quote_argument(f'{name}={value}')}" for name, value in service.variables.items()),
         "# Put secrets, such as RELET_URL, into this file.",
         f"EnvironmentFile=-{folder}/relet.env",
         "Restart=always",

@@ -1,10 +1,12 @@
 """The unit that `relet up systemd` prints in an ordinary folder, and behind a link."""
 
+import shlex
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.contrib.programs import Folder
 from tests.support.releases import Site
 
 UP = f"{sys.executable} -m relet up"
@@ -71,3 +73,49 @@ def test_link_that_never_changes_neither_moves_the_state_nor_widens_the_sandbox(
     printed = cli("up", "systemd", "--user", "jobs")
     assert {f"ExecStart={UP}", f"WorkingDirectory={link}", f"ReadWritePaths={link}"} <= set(printed.out.splitlines())
     assert "/shop.service" in printed.err
+
+
+DJANGO_PROJECT = {
+    "manage.py": """
+import os, sys
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "development")
+sys.path.append(os.path.abspath("apps"))
+from django.core.management import execute_from_command_line
+execute_from_command_line(sys.argv)
+""",
+    "development.py": "",
+    "production.py": """
+INSTALLED_APPS = ["relet.contrib.django", "billing"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "../../shared/site.db"}}
+""",
+    "apps/billing/__init__.py": "",
+    "apps/billing/tasks.py": """
+from django.conf import settings
+from relet.contrib.django import app
+
+@app.task
+def report() -> None:
+    print("ran", __file__, "with", settings.SETTINGS_MODULE)
+""",
+}
+
+
+@pytest.mark.slow
+def test_unit_of_manage_py_finds_the_same_settings_and_apps_in_a_later_release(tmp_path):
+    site = Site(tmp_path)
+    for number in (1, 2):
+        (site.release(number) / "apps/billing").mkdir(parents=True)
+        for name, text in DJANGO_PROJECT.items():
+            (site.release(number) / name).write_text(text)
+    site.switch(1)
+    shell = Folder(site.current, PWD=str(site.current))
+    shell.python("manage.py", "migrate", "--settings", "production")
+    shell.python("manage.py", "relet", "enqueue", "billing.tasks.report", "--settings", "production")
+    unit = shell.python("manage.py", "relet", "up", "systemd", "--settings", "production").splitlines()
+    assignments = [shlex.split(line.partition("=")[2])[0] for line in unit if line.startswith("Environment=")]
+    service = Folder(site.current, **dict(assignment.split("=", 1) for assignment in assignments))
+
+    site.switch(2)
+
+    expected = f"ran {site.release(2)}/apps/billing/tasks.py with production"
+    assert expected in service.python("-m", "relet", "worker", "--burst")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from argparse import Namespace
 from pathlib import Path
@@ -16,6 +17,7 @@ from relet.settings import Settings
 from relet.settings.sources import project_dir
 from relet.supervise.release_link import ReleaseLink, local_store
 from relet.supervise.systemd import RUNTIME_STATE_FOLDER, Service, node_unit, unit
+from relet.work.system.app_import import SETTINGS_VARIABLE
 
 
 def configure_systemd(parser: Parser) -> None:
@@ -84,9 +86,26 @@ def _supervisor_service(service: Service, relet: list[str], folder_flags: list[s
         service,
         command=[*relet, "up", *folder_flags, *(["--no-node"] if node else [])],
         reload_command=[*relet, "up", "reload", *folder_flags],
+        variables=_django_variables(service.folder.resolve()),
         stop_us=max(map(longest_stop_us, programs(service.folder.resolve())), default=0),
         node_unit=node and f"{node}.service",
     )
+
+
+def _django_variables(folder: Path) -> dict[str, str]:
+    """Return the variables with which `manage.py relet` finds the project. The unit does not run `manage.py`."""
+    if not os.environ.get(SETTINGS_VARIABLE):
+        return {}
+    paths = [os.path.realpath(path) for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
+    if (link := ReleaseLink.find()) and link.releases:
+        # With a relative path, each process finds the folder in its own release.
+        paths = [os.path.relpath(path, folder) if Path(path).is_relative_to(link.release) else path for path in paths]
+    variables = {
+        SETTINGS_VARIABLE: os.environ[SETTINGS_VARIABLE],
+        "RELET_APP": os.environ.get("RELET_APP"),
+        "PYTHONPATH": os.pathsep.join(paths),
+    }
+    return {name: value for name, value in variables.items() if value}
 
 
 def _behind_link(service: Service, link: ReleaseLink, state_folder: Path) -> Service:
