@@ -5,15 +5,17 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
+import sys
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from relet.errors import Refused, SettingsError
 
 FOLDER = ".relet"
 MAX_SOCKET_PATH_BYTES = 100
-"""The longest path that is used directly as a Unix socket address, which is limited to about 108 bytes."""
+"""The longest path that is used directly as a Unix socket address, which is limited to 104 bytes on macOS."""
 
 
 class StateDirectory:
@@ -74,11 +76,14 @@ class StateDirectory:
     def listen(self) -> socket.socket:
         """Create the control socket, which only this user can access. Raises SettingsError if that fails."""
         listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        previous_umask = os.umask(0o177)
         try:
             self._socket.unlink(missing_ok=True)
             with _short_socket_path(self._socket) as path:
-                listening.bind(path)
+                previous_umask = os.umask(0o177)  # It would make the temporary folder of a short path unusable.
+                try:
+                    listening.bind(path)
+                finally:
+                    os.umask(previous_umask)
         except OSError as error:
             listening.close()
             raise SettingsError(
@@ -86,8 +91,6 @@ class StateDirectory:
                 "Nothing was started.\nRemove the file at that path, or choose another folder: "
                 "relet up --folder /var/lib/relet"
             ) from None
-        finally:
-            os.umask(previous_umask)
         listening.listen(16)
         listening.setblocking(False)
         return listening
@@ -128,6 +131,13 @@ def _short_socket_path(path: Path) -> Generator[str]:
     """Yield an equivalent of `path` that is short enough for a Unix socket address."""
     if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
         yield str(path)
+        return
+    if sys.platform != "linux":
+        # Only this user can enter the temporary folder. $TMPDIR itself may be too long.
+        with TemporaryDirectory(prefix="relet-", dir="/tmp") as temporary:
+            link = Path(temporary, "state")
+            link.symlink_to(path.parent.absolute())
+            yield str(link / path.name)
         return
     folder = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
     try:
