@@ -4,7 +4,7 @@ import gc
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 
 import hypothesis
@@ -14,6 +14,8 @@ from relet.store.connections import connectivity
 from relet.store.postgres.open import migrate_postgres
 from relet.store.sqlite.library import LIBRARIES
 from tests.support import warm
+from tests.support.macos import Mac
+from tests.support.macos.project import MacProject
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
 from tests.support.postgres_session import OUTSIDE_URL, Session, session_databases
 from tests.support.programs import missing_program, require_etcd, require_program
@@ -93,6 +95,21 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 def warm_parent() -> None:
     """Start the forking process before any test changes the environment or counts the children of this process."""
     warm.parent()
+
+
+@pytest.fixture
+def mac(tmp_path_factory: pytest.TempPathFactory) -> Mac:
+    """An imitated Mac, which can sleep and reboot. Start its processes with `mac.python`."""
+    if sys.platform != "linux":
+        pytest.skip("the imitation of a Mac needs Linux")
+    return Mac(tmp_path_factory.mktemp("mac"))
+
+
+@pytest.fixture
+def mac_project(mac: Mac, tmp_path: Path) -> Iterator[MacProject]:
+    """A project with a SQLite store on an imitated Mac."""
+    with ExitStack() as stack:
+        yield MacProject(mac, tmp_path, stack)
 
 
 @pytest.fixture(scope="session")

@@ -31,7 +31,7 @@ class Session:
     """The test session of this process and its children; a child process finds it through the environment."""
 
     def __init__(self) -> None:
-        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-", dir=_in_memory(ROOM)))
+        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-", dir=in_memory(ROOM)))
         self._place.chmod(0o711)  # A server that runs as the user `nobody` must be able to enter the folder.
         (self._place / "prefix").write_text(f"relet_test_{uuid4().hex[:8]}")
         os.environ[PLACE] = str(self._place)
@@ -43,7 +43,7 @@ class Session:
 
         No test needs them to survive a power cut.
         """
-        return str(self._place / "t") if _in_memory(ROOM + SCRATCH_ROOM) else None
+        return str(self._place / "t") if in_memory(ROOM + SCRATCH_ROOM) else None
 
     def end(self) -> None:
         """End the server, drop what was made on an outside one, delete the files."""
@@ -70,7 +70,7 @@ class Session:
         os.close(reading)
 
 
-def _in_memory(room: int) -> str | None:
+def in_memory(room: int) -> str | None:
     """Return a file system in memory with `room` bytes free.
 
     Creating and dropping a database there takes half the processor time.

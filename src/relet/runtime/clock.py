@@ -64,7 +64,7 @@ class SystemClock:
     """The real clock of this host."""
 
     def __init__(self) -> None:
-        self._boot = _boot_id()
+        self._boot = boot_id() or estimated_boot_id(self)
 
     def now(self) -> int:
         return time.time_ns() // 1000
@@ -111,9 +111,17 @@ class ManualClock:
         self._boot = f"manual-{int(self._boot.rpartition('-')[2]) + 1}"
 
 
-def _boot_id() -> str:
-    """Return the system's boot id. If it has none, derive one from the boot time, to the minute."""
-    return boot_id() or f"boot-{(time.time_ns() - time.monotonic_ns()) // 60_000_000_000}"
+def estimated_boot_id(clock: Clock) -> str:
+    """Derive a boot id from the boot time, to the minute. It also changes when the host sleeps or its clock is set.
+
+    It is used if the system has no boot id. On macOS, releases up to 0.8.0 always use it.
+    """
+    return f"boot-{(clock.now() - clock.steady()) // MINUTE}"
+
+
+def is_other_boot(first: str, second: str) -> bool:
+    """Return whether two ids certainly belong to different boots, which an estimated id cannot prove."""
+    return first != second and not (first.startswith("boot-") or second.startswith("boot-"))
 
 
 class Ids:

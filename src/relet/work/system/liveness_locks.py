@@ -20,7 +20,7 @@ from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
 from relet.errors import SettingsError
-from relet.runtime.clock import MS, pause
+from relet.runtime.clock import MS, is_other_boot, pause
 from relet.runtime.events import Emitter, silent
 from relet.runtime.platform import locks
 from relet.store.port.rows import SessionRow
@@ -112,7 +112,9 @@ class LivenessLocks:
         return [row for row in sessions if self._is_checkable(row) and self._is_free(row.id)]
 
     def _is_checkable(self, row: SessionRow) -> bool:
-        same_directory = bool(self.directory_id) and row.host_boot == self.boot and self._is_same_place(row)
+        if is_other_boot(row.host_boot, self.boot):
+            return False
+        same_directory = bool(self.directory_id) and self._is_same_place(row)
         return same_directory and row.ended_at is None and row.id not in self._held
 
     def _is_same_place(self, row: SessionRow) -> bool:
