@@ -31,3 +31,15 @@ jobs:
           fetch-depth: 0 # The upgrade tests run earlier releases from the history.
           persist-credentials: false
       - run: .ci/run
+
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make --keep-going demo check test PYTHON=python3.11
