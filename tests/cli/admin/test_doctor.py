@@ -23,10 +23,12 @@ from relet.operations.problems.find import MAX_PER_KIND
 from relet.records.record import to_output
 from relet.records.status import Finding
 from relet.rules.limits.limits import rule_of
+from relet.rules.monitoring.run_stats import COLUMNS
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.rules.webhooks.webhook import secret_of, webhook_of
 from relet.settings import Settings
+from relet.store.port.metrics import PendingStats
 from relet.store.port.values import SessionInfo
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
@@ -289,6 +291,14 @@ def test_doctor_reports_a_concurrency_limit_set_on_a_misspelled_queue_name(shop:
     shop.store.limit_queue("render", rule_of(concurrency=3), "ann")
     (told,) = check_queue_limit_names(doctor_input(shop))
     assert told.found == "queue emial is limited by ann, and no job is in it; email has jobs or workers"
+
+
+def test_doctor_does_not_take_an_idle_queue_that_has_run_jobs_for_a_typing_error(shop: SampleStore) -> None:
+    shop.add(queue="exports")
+    shop.store.limit_queue("reports", rule_of(concurrency=3), "ann")
+    assert list(check_queue_limit_names(doctor_input(shop)))
+    shop.store.add_run_stats(PendingStats({("reports", "mail"): [int(name == "succeeded") for name in COLUMNS]}, {}))
+    assert not list(check_queue_limit_names(doctor_input(shop)))
 
 
 def test_doctor_reports_jobs_waiting_for_a_shared_limit_that_is_paused_or_was_never_defined(shop: SampleStore) -> None:

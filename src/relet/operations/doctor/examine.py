@@ -129,12 +129,13 @@ def _passing_findings(snapshot: Snapshot) -> Findings:
 
 
 def check_queue_limit_names(context: DoctorInput) -> Findings:
-    """Detect a mistyped queue name in a limit: the limited queue is unused, but a queue with a similar name is in use."""
+    """Detect a mistyped queue name in a limit: the limited queue was never used, but one with a similar name is."""
     queues = context.snapshot.queues
     named = {name for worker in context.snapshot.workers for name in worker.queues} - {"*"}
     used = {queue.name for queue in queues if queue.ready or queue.running or queue.scheduled or queue.dead} | named
+    has_run = {row.queue for row in context.snapshot.facts.activity}
     for queue in queues:
-        if queue.limit and queue.name not in used and (similar := nearest(queue.name, used)):
+        if queue.limit and queue.name not in used | has_run and (similar := nearest(queue.name, used)):
             message = f"queue {queue.name} is limited by {queue.limited_by}, and no job is in it; {similar} has jobs or workers"
             yield warning("limits", message, f"if {similar} was meant: relet queues limit {similar} …")
 
