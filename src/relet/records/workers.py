@@ -155,6 +155,8 @@ class LeaseInfo(Record, frozen=True):
     session: UUID | None = None
     """The id of the worker process that is running the job."""
     attempts: int = field(default=0, name="failed_attempts")
+    waits_for_lock: bool = False
+    """Whether the worker cannot renew the lease, because the SQLite file is locked. The lease then outlasts its end."""
 
     @classmethod
     def of(cls, row: LeaseRow) -> LeaseInfo:

@@ -85,7 +85,7 @@ def _worker_columns(now: int, style: Style) -> list[Column]:
 
 def _lease_columns(now: int, style: Style) -> list[Column]:
     def left(lease: LeaseInfo) -> str:
-        return "lapsed" if lease.expired else ago(lease.locked_until, now).removeprefix("in ")
+        return workers.lease_left(lease, now).removeprefix("in ")
 
     return [
         Column("id", lambda lease: lease.job_id),

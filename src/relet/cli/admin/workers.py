@@ -19,6 +19,7 @@ from relet.operations.operation import Operation
 from relet.operations.workers import Asked
 from relet.records.formatting import ago, plural, size
 from relet.records.workers import LeaseInfo, WorkerAdvice, WorkerInfo
+from relet.rules.monitoring.health import LOCKED_OUT
 
 _WORKER_HELP = "name of a worker, or the beginning of its session id"
 MAX_LEASES = 1_000
@@ -128,12 +129,21 @@ def run_leases(host: CommandHost, args: Namespace, out: Output) -> None:
         Column("worker", lambda lease: lease.worker, flexible=True),
         Column("attempt", lambda lease: lease.claim, right=True, optional=True),
         Column("running for", lambda lease: ago(lease.claimed_at, now), right=True),
-        Column("lease", lambda lease: "lapsed" if lease.expired else ago(lease.locked_until, now), right=True),
+        Column("lease", lambda lease: lease_left(lease, now), right=True),
         Column("progress", _progress, flexible=True),
     ]
     out.records("leases", rows, columns, "found no lapsed lease" if args.expired else "no job is running")
     if not args.expired and any(lease.expired for lease in rows):
         out.info("some leases have lapsed; live workers requeue those jobs automatically, or run: relet recover")
+    for name in sorted({lease.worker for lease in rows if lease.waits_for_lock}):
+        out.info(f"worker {name} {LOCKED_OUT}; see: relet status")
+
+
+def lease_left(lease: LeaseInfo, now: int) -> str:
+    """Return the time until a lease ends, or the reason why that time has passed."""
+    if lease.expired:
+        return "lapsed"
+    return "locked out" if lease.waits_for_lock else ago(lease.locked_until, now)
 
 
 def _progress(lease: LeaseInfo) -> str:

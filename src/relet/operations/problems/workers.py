@@ -14,7 +14,7 @@ from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import LOST_WORKER_US, Snapshot
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
-from relet.rules.monitoring.health import CRITICAL_JOBS, STALE_TURNS
+from relet.rules.monitoring.health import CRITICAL_JOBS, LOCKED_OUT, STALE_TURNS, is_overdue
 from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.rules.monitoring.uptime import CLEAN_EXITS
 from relet.rules.why.words import WorkerKind, worker_to_start
@@ -25,12 +25,6 @@ MAX_REMEDIES = 5
 
 CRASH_LOOP_DEATHS = 2
 """A worker's death raises an alert only if this many workers that started afterwards on its host have died too."""
-
-RECOVERY_LEASES = 2
-"""How long other workers may take to requeue a dead worker's jobs before that counts as overdue.
-
-The value is a multiple of the lease duration, and is counted from when the lease expired.
-"""
 
 
 def no_worker(snapshot: Snapshot) -> Problems:
@@ -94,17 +88,20 @@ def _by_host(workers: Iterable[WorkerInfo]) -> list[list[WorkerInfo]]:
 def _lapsed(workers: Sequence[WorkerInfo], snapshot: Snapshot) -> Problem:
     first = workers[0]
     lost_at = min(_lost_at(first), snapshot.now)
-    overdue = snapshot.now - _lapses_at(first) > RECOVERY_LEASES * first.lease_seconds * SECOND
     what = f"the lease of worker {first.name} has lapsed"
     if len(workers) > 1:
         what = f"the leases of {len(workers)} workers on {first.host} have lapsed"
     if held := sum(worker.held for worker in workers):
         what += f", which held {plural(held, 'job')}"
-    severity = "critical" if overdue and held else "warning"
+    severity = "critical" if _is_overdue(first, snapshot.now) and held else "warning"
     problem = Problem(Kind.WORKER_LOST, first.host, severity, what, "relet recover", lost_at, "/workers")
     return replace(
         problem, causes=(Kind.NO_WORKER,), fix=("leases.recover", {}), quiet=not held or snapshot.is_recent(lost_at)
     )
+
+
+def _is_overdue(worker: WorkerInfo, now: int) -> bool:
+    return is_overdue(to_epoch_us(worker.renewed_at), round(worker.lease_seconds * SECOND), now)
 
 
 def _lapses_at(worker: WorkerInfo) -> int:
@@ -164,10 +161,9 @@ def locked_out_workers(snapshot: Snapshot) -> Problems:
     for worker in snapshot.locked_out:
         name = worker.name
         since_at = to_epoch_us(worker.renewed_at)
-        what = f"worker {name} is alive but cannot write, because a transaction keeps the SQLite file locked"
+        what = f"worker {name} {LOCKED_OUT}"
         advice = "look in the workers' logs for a job that hangs in a transaction, and kill that worker's process"
-        is_overdue = snapshot.now - _lapses_at(worker) > RECOVERY_LEASES * worker.lease_seconds * SECOND
-        severity = "critical" if is_overdue else "warning"
+        severity = "critical" if _is_overdue(worker, snapshot.now) else "warning"
         quiet = snapshot.is_recent(since_at)
         yield Problem(Kind.WORKER_HUNG, name, severity, what, advice, since_at, page_of("workers", name), quiet=quiet)
 

@@ -33,6 +33,20 @@ STALE_TURNS = 2
 Such a worker still sends heartbeats, but neither takes new jobs nor saves the outcomes of finished ones.
 """
 
+RECOVERY_LEASES = 2
+"""How long a worker's lease may stay expired before that is critical, as a multiple of the lease duration.
+
+By then, other workers should have requeued a dead worker's jobs, and a live worker should have got SQLite's write lock.
+"""
+
+LOCKED_OUT = "is alive but cannot write, because a transaction keeps the SQLite file locked"
+"""Describes a worker that has waited for SQLite's write lock for a whole lease. It follows the worker's name."""
+
+
+def is_overdue(renewed_at: int, lease_us: int, now: int) -> bool:
+    """Return whether a lease has been expired for more than `RECOVERY_LEASES`."""
+    return now - (renewed_at + lease_us) > RECOVERY_LEASES * lease_us
+
 
 class Rules(msgspec.Struct, frozen=True):
     """The thresholds at which a queue or a worker becomes unhealthy or recovers."""

@@ -18,6 +18,7 @@ from relet.formats.textsafe import storable
 from relet.job.stored_texts import IDLE
 from relet.rules.monitoring.health import (
     HEALTHY,
+    LOCKED_OUT,
     STALE_TURNS,
     UNSEEN_US,
     HealthPause,
@@ -25,6 +26,7 @@ from relet.rules.monitoring.health import (
     HealthTally,
     Rules,
     evaluate_health,
+    is_overdue,
 )
 from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.monitoring.uptime import NO_WORKER
@@ -141,13 +143,23 @@ class HealthReading(StoreMethods):
 
         names = sorted({*counts, *ever, *(name.removeprefix(QUEUE) for name in rows if name.startswith(QUEUE))})
         queues = tuple(map(of_queue, names))
-        workers = tuple(_worker_health(row, rows) for row in sessions if row.live)
+        # A lock that is not critical yet still explains why no worker has evaluated health.
+        is_unseen = looked_at is None or now - looked_at > UNSEEN_US
+        locks = {
+            row.id: HealthRow(HealthState(False, True, f"worker {row.worker} {LOCKED_OUT}"), row.renewed_at)
+            for row in sessions
+            if row.waits_for_lock
+            and not row.sends_only
+            and (is_unseen or is_overdue(row.renewed_at, row.lease_us, now))
+        }
+        workers = tuple(_worker_health(row, rows, locks.get(row.id)) for row in sessions if row.live)
         unheard = sum(row.ended_at is None for row in sessions)
-        return HealthReport(now, looked_at, rows.get(ALL, _NEVER_UNHEALTHY), queues, workers, unheard)
+        lock = next(iter(locks.values()), None)
+        return HealthReport(now, looked_at, rows.get(ALL, _NEVER_UNHEALTHY), queues, workers, unheard, lock)
 
 
-def _worker_health(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealthRow:
-    health = rows.get(f"{WORKER}{row.worker}", _NEVER_UNHEALTHY)
+def _worker_health(row: SessionRow, rows: Mapping[str, HealthRow], lock: HealthRow | None) -> WorkerHealthRow:
+    health = lock or rows.get(f"{WORKER}{row.worker}", _NEVER_UNHEALTHY)
     return WorkerHealthRow(row.worker, health, row.held, row.slots, HealthTally(row.done, row.failed))
 
 

@@ -448,6 +448,7 @@ class LeaseRow(NamedTuple):
     expired: bool
     percent: float | None
     message: str | None
+    waits_for_lock: bool = False
 
 
 class JobFilter(msgspec.Struct, frozen=True):
