@@ -108,6 +108,9 @@ class StoreError(ReletError):
 class StoreUnavailable(StoreError):
     """The database could not be reached, or is read-only. Nothing was written; retry when it is back."""
 
+    remedy = ""
+    """The part of the message that says what to do, if the cause is known."""
+
 
 class StoreMoved(StoreUnavailable):
     """This database refuses writes because of `relet move`. Nothing was written.

@@ -132,11 +132,10 @@ def _check_durability(context: DoctorInput) -> Findings:
     durable = context.health.get("durable")
     setting = context.health.get("durability", "")
     if durable is False:
-        yield warning(
-            "durability",
-            f"{setting}: a power loss may lose the most recently acknowledged jobs",
-            "set durability to full",
-        )
+        advice = "use a SQLite file, without synchronous=normal in its URL"
+        if context.health.get("engine") == "postgresql":
+            advice = "set synchronous_commit and fsync to on in PostgreSQL, also for this database and role"
+        yield warning("durability", f"{setting}: a power loss may lose the most recently acknowledged jobs", advice)
     elif durable:
         yield ok("durability", str(setting) or "a commit survives a power loss")
 

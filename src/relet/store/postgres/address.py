@@ -119,14 +119,13 @@ class Address(msgspec.Struct, frozen=True):
         rest = urlencode({key: value for key, value in query.items() if key not in _RELET_OPTIONS}, quote_via=quote)
         try:
             options = conninfo_to_dict(_join_url(parts._replace(query=rest)))
-        except ProgrammingError as error:
-            unknown = ", ".join(sorted(query.keys() - _known_options()))
-            advice = (
-                f"Correct or remove the options that it does not have: {unknown}." if unknown else "Check its syntax."
-            )
+        except (ProgrammingError, UnicodeDecodeError):
+            advice = "Check its syntax. A % in a password must be written as %25."
+            if unknown := ", ".join(sorted(query.keys() - _known_options())):
+                advice = f"Correct or remove the options that it does not have: {unknown}."
             raise SettingsError(
                 f"Store URL {shown} was rejected by libpq, PostgreSQL's client library. {advice}"
-            ) from error
+            ) from None  # The original error may quote the password.
         with_defaults = {**_DEFAULTS, **{key: str(value) for key, value in options.items() if value is not None}}
         return cls(
             make_conninfo("", **with_defaults),

@@ -485,6 +485,21 @@ _ADVICE: dict[type[StoreError], str] = {
     OutcomeUnknown: "The write may or may not have happened. Repeating the same call is safe.",
     SchemaMismatch: "Nothing was written. Create or update the tables with: relet migrate",
 }
+_READ_ONLY_REMEDY = (
+    "The database is read-only, as a standby is, or a hosted one whose disk is full. Connect to the primary, wait for "
+    "the failover to end, or make room"
+)
+_CERTIFICATE_REMEDY = (
+    "The server's certificate cannot be verified. Set sslrootcert in the URL to your provider's certificate file, or to "
+    "the system's, such as /etc/ssl/certs/ca-certificates.crt. With psycopg's binary wheel, sslrootcert=system needs "
+    "that path in SSL_CERT_FILE"
+)
+_REMEDIES_BY_TEXT = {
+    "session is read-only": _READ_ONLY_REMEDY,
+    "root certificate file": _CERTIFICATE_REMEDY,
+    "certificate verify failed": _CERTIFICATE_REMEDY,
+}
+"""Advice for libpq's reasons to give up a new connection, which have no SQLSTATE."""
 
 
 class DeadlinePassed(psycopg.OperationalError):
@@ -511,8 +526,20 @@ def translate(error: psycopg.Error, shown: str, *, committing: bool) -> StoreErr
         kind = Contended
     elif is_connection_lost(error):
         kind = OutcomeUnknown if committing and error.sqlstate not in TRANSACTION_TIMED_OUT else StoreUnavailable
+    if kind is StoreUnavailable and (remedy := _remedy_for(error)):
+        unavailable = StoreUnavailable(
+            f"PostgreSQL store {shown}: {_message(error)}. Nothing was written, and repeating the call is safe. {remedy}."
+        )
+        unavailable.remedy = remedy
+        return unavailable
     advice = _ADVICE.get(kind, "Nothing was written. The error text comes from PostgreSQL.")
     return kind(f"PostgreSQL store {shown}: {_message(error)}. {advice}")
+
+
+def _remedy_for(error: psycopg.Error) -> str:
+    if error.sqlstate == READ_ONLY:
+        return _READ_ONLY_REMEDY
+    return next((remedy for text, remedy in _REMEDIES_BY_TEXT.items() if text in str(error)), "")
 
 
 def is_notify_queue_full(error: psycopg.Error) -> bool:
@@ -537,6 +564,6 @@ def _error_class_by_prefix(state: str) -> type[StoreError]:
 
 def _message(error: psycopg.Error) -> str:
     """Return the error's message without the detail lines, which may quote user data."""
-    if error.sqlstate:
-        return (error.diag.message_primary or type(error).__name__).rstrip(".")
+    if error.sqlstate and error.diag.message_primary:
+        return error.diag.message_primary.rstrip(".")
     return " ".join(str(error).split()).rstrip(".")[:500] or type(error).__name__
