@@ -3,16 +3,18 @@
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App, Flow, Limit
 from relet.clock import DAY, HOUR, MINUTE, Ids
 from relet.maintain import admin, dependencies, flows, promote, prune, schedules
-from relet.maintain.protocol import MaintenanceTask
+from relet.maintain.protocol import BATCH_PAUSE_US, MaintenanceTask
 from relet.maintain.prune import Prune, PruneAccessRecords
+from relet.runtime.clock import derived_id
 from relet.testing import Harness
 from tests.maintain.rig import Rig
 from tests.operations.shop import charges, make_shop, states
-from tests.store.helpers import put_new
+from tests.store.helpers import new, put, put_new
 from tests.work.flows.conftest import BedHarness
 
 pytestmark = pytest.mark.usefixtures("t")
@@ -22,7 +24,7 @@ pytestmark = pytest.mark.usefixtures("t")
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (admin, dependencies, flows, promote, prune, schedules):
         monkeypatch.setattr(module, "BATCH", 2)
-    for module in (dependencies, promote):
+    for module in (dependencies, flows, promote):
         monkeypatch.setattr(module, "MAX_BATCHES", 2)
 
 
@@ -73,6 +75,25 @@ def test_delayed_job_keeps_events_only_if_it_may_be_a_flow(app: App, t: Harness,
     t.advance("2d")
     catch_up(rig, flows.SweepFlows(DAY, ["charge"]))
     assert rig.count("event") == kept
+
+
+def test_event_cleanup_lets_other_tasks_run_while_it_reads_many_delayed_jobs(app: App, t: Harness, rig: Rig):
+    for n in range(12):
+        put(rig.store, replace(new("charge", delay_us=365 * DAY), id=derived_id(t.clock.now() + n * MINUTE)))
+    app.emit("paid")
+    t.advance("2d")
+    sweep = flows.SweepFlows(DAY, ["charge"])
+    assert [(sweep.run(rig.store), rig.count("event")) for _ in range(3)] == [(BATCH_PAUSE_US, 1)] * 3
+    catch_up(rig, sweep)
+    assert rig.count("event") == 0
+
+
+def test_only_the_first_batch_of_a_pass_searches_the_runs_of_schedules(t: Harness, rig: Rig):
+    rig.bed.rows("insert into relet.firing (schedule, due_at, cause, fired_at) values ('report', 1, 'skipped', 1)")
+    rig.store.prune(DAY, DAY, 2, after=derived_id(t.clock.now()))
+    assert rig.count("firing") == 1
+    rig.store.prune(DAY, DAY, 2)
+    assert rig.count("firing") == 0
 
 
 def test_all_expired_audit_entries_are_pruned(app: App, t: Harness, rig: Rig):

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from functools import partial
 
 from relet.maintain.pending_check import BUSY_WITH_FLOWS_US
-from relet.maintain.protocol import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.maintain.protocol import BATCH, BATCH_PAUSE_US, MAX_BATCHES, NotifyWork
 from relet.runtime.clock import HOUR, MS, SECOND
-from relet.store.port.flows import EventHorizon
+from relet.store.port.flows import HorizonSearch
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 
@@ -51,12 +51,14 @@ class SweepFlows:
         self._keep_us = keep_us
         self._plain_tasks = plain_tasks
         self._after: bytes | None = None
-        self._horizon: EventHorizon | None = None
-        """The cutoff of the cleanup in progress: flow events older than this may be deleted. None between cleanups.
+        self._search: HorizonSearch | None = None
+        """The search for the cutoff of the cleanup in progress. None between cleanups.
 
         One cleanup deletes events in several batches. The cutoff is kept for all of them, because it is slow to
         compute.
         """
+        self._dead_after: bytes | None = None
+        """Where the cleanup continues to mark the dead letters of plain tasks. None if it has marked them all."""
         self._checked_at: int | None = None
 
     def run(self, store: Store) -> int | None:
@@ -64,28 +66,36 @@ class SweepFlows:
             "check of flows", partial(store.sweep_flows, self._after or bytes(16), BATCH)
         )
         keep_us = store.longest_retention(self._keep_us).finished_us
-        self._horizon = self._horizon or self._new_horizon(store, keep_us)
-        if self._horizon is not None:
-            pruned = store.prune_events(keep_us, BATCH, self._horizon)
-            if pruned < BATCH and not store.isolation.has_skipped_items:
-                self._horizon = None
-            elif pruned == BATCH:
+        if self._search is None and self._is_cleanup_due(store, keep_us):
+            self._search = store.start_horizon_search()
+            self._dead_after = bytes(16) if self._plain_tasks else None
+        if self._search is not None:
+            self._search = self._continue_search(store, self._search)
+            if not self._search.is_complete:
                 return BATCH_PAUSE_US
+            if store.prune_events(keep_us, BATCH, self._search.horizon) == BATCH:
+                return BATCH_PAUSE_US
+            if not store.isolation.has_skipped_items:
+                self._search = None
         return SECOND if self._after else None
 
-    def _new_horizon(self, store: Store, keep_us: int) -> EventHorizon | None:
-        """Start a cleanup of old flow events by computing its cutoff. Return None if no cleanup is due.
+    def _is_cleanup_due(self, store: Store, keep_us: int) -> bool:
+        """Return whether to start a cleanup of old flow events.
 
-        Computing the cutoff is slow, because it reads every unfinished job. It is therefore done at most once an hour,
-        or once per retention period if that is shorter.
+        Computing its cutoff is slow, because that reads every unfinished job. It is therefore done at most once an
+        hour, or once per retention period if that is shorter.
         """
         now = store.now()
         if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, keep_us):
-            return None
+            return False
         self._checked_at = now
-        if not store.has_old_events(keep_us):
-            return None
-        after = bytes(16) if self._plain_tasks else None
-        while after is not None:
-            after = store.mark_plain_dead(self._plain_tasks, after, BATCH)
-        return store.event_horizon(self._plain_tasks)
+        return store.has_old_events(keep_us)
+
+    def _continue_search(self, store: Store, search: HorizonSearch) -> HorizonSearch:
+        """Read up to `MAX_BATCHES` pages of dead letters or jobs, so that other tasks do not wait for a whole search."""
+        for _ in range(MAX_BATCHES):
+            if self._dead_after is not None:
+                self._dead_after = store.mark_plain_dead(self._plain_tasks, self._dead_after, BATCH)
+            elif not search.is_complete:
+                search = store.continue_horizon_search(search, self._plain_tasks, BATCH)
+        return search

@@ -32,6 +32,7 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from relet.job.steps import StepKind
+from relet.runtime.clock import id_at
 from relet.store.db.codes import Pending
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Params, Row, SqlScript, SqlStep, Tx
@@ -39,8 +40,9 @@ from relet.store.db.retention import retention_params
 from relet.store.dependencies.resolve import mark_parents
 from relet.store.flows.reading import step_key_params
 from relet.store.flows.waits import wait_params
-from relet.store.port.flows import EventHorizon, NewEvent
-from relet.store.port.isolation import Selection
+from relet.store.port.flows import EventHorizon, HorizonSearch, HorizonStage, NewEvent
+from relet.store.port.isolation import NO_LIMIT, Selection
+from relet.store.port.page import FIRST_ID, LAST_ID
 
 _ANSWERED = {"pending": Pending.WAKE}
 
@@ -141,6 +143,12 @@ def wake_flows(tx: Tx, selection: Selection) -> int:
 # ── Deleting old events ──
 
 
+_JOB_STATEMENTS = "event_horizon_page_ends", "event_horizon_of_jobs"
+_RERUN_STATEMENTS = "event_horizon_rerun_page_end", "event_horizon_of_reruns"
+_ID_TIME_BYTES = 6
+"""The length of the time in milliseconds at the start of an id."""
+
+
 class EventRetentionMethods(StoreMethods):
     """The store methods that delete old events.
 
@@ -158,11 +166,30 @@ class EventRetentionMethods(StoreMethods):
 
         Computing it reads every unfinished and dead job. The jobs of `plain_tasks`, which are not flows, need no events.
         """
-        rows = [(mark, at) for task, mark, at in self._read_rows("event_horizon") if task not in plain_tasks]
-        return EventHorizon(
-            event_mark=min(mark for mark, _ in rows if mark is not None),
-            since_at=min(at for _, at in rows if at is not None),
+        search = self.start_horizon_search()
+        while not search.is_complete:
+            search = self.continue_horizon_search(search, plain_tasks, NO_LIMIT)
+        return search.horizon
+
+    def start_horizon_search(self) -> HorizonSearch:
+        """Start to compute `event_horizon` in steps. The result is also safe for the jobs that are enqueued meanwhile."""
+        ((mark, now),) = self._read_rows("event_horizon_start")
+        return HorizonSearch(EventHorizon(mark, now), id_at(now), HorizonStage.FUTURE_IDS)
+
+    def continue_horizon_search(self, search: HorizonSearch, plain_tasks: Collection[str], limit: int) -> HorizonSearch:
+        """Read the next page of a search, which has about `limit` jobs of each state."""
+        page_ends, marks = _RERUN_STATEMENTS if search.stage is HorizonStage.RERUNS else _JOB_STATEMENTS
+        ends = self._read_rows(page_ends, past=search.after, limit=limit)[0]
+        end = min(filter(None, ends), default=LAST_ID)[:_ID_TIME_BYTES] + LAST_ID[_ID_TIME_BYTES:]
+        rows = self._read_rows(marks, past=search.after, id=end)
+        cutoffs = [search.horizon, *((mark, at) for task, mark, at in rows if task not in plain_tasks)]
+        horizon = EventHorizon(
+            event_mark=min(mark for mark, _ in cutoffs if mark is not None),
+            since_at=min(at for _, at in cutoffs if at is not None),
         )
+        if end == LAST_ID:
+            return HorizonSearch(horizon, FIRST_ID, HorizonStage(search.stage + 1))
+        return HorizonSearch(horizon, end, search.stage)
 
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
         """Delete flow events that are older than `older_us`, and return how many were deleted.

@@ -159,6 +159,8 @@ class MaintenanceMethods(StoreMethods):
             **metrics_pruning_work(),
             "retired queues": partial(forget_retired_queues, finished_older_us),
         }
+        if after is not None:
+            del pieces["old schedule runs"]  # It reads its whole table, and has left nothing for a later batch.
         counts = self._write_independent("prune", pieces, limit)
         return Pruned(counts["old jobs"], has_more=max(counts.values()) >= limit, position=position)
 

@@ -23,8 +23,9 @@ select * from (
     where s.job_id = :job_id and s.state = 'open' and coalesce(s.child_id, s.job_id) <> s.job_id limit 20
 ) child
 union all
-select l.job_id from relet.order_line l
-where l.key = (select w.order_key from relet.waiting w where w.job_id = :job_id) and l.job_id is not null
+select * from (
+    select l.job_id from relet.order_line l where l.key = (select w.order_key from relet.waiting w where w.job_id = :job_id) limit 1
+) head where head.job_id is not null
 union all
 select * from (
     select s.job_id from relet.slot s

@@ -18,7 +18,8 @@ answered(job_id) as (
     union all
     select job_id from (
         select s.job_id from relet.event e
-        join relet.step s on s.name in (e.name, '$each:' || e.name) and s.kind = 'wait' and s.state = 'open'
+        cross join relet.wait_prefixes() p
+        lookup join relet.step s on s.name = p.prefix || e.name and s.kind = 'wait' and s.state = 'open'
         where e.delivered is null limit :cap) awaited)
 select queue from (
     select s.queue from relet.scheduled s

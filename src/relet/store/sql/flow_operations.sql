@@ -8,9 +8,10 @@ where job_id = :job_id and round = :round and name = :name and key = :key and st
 
 -- name: wait_open
 -- tags: bulk
--- Return the open waits for events in a flow's current round, unless the flow is being undone.
+-- Return the open waits for events in a flow's current round, unless the flow is being undone. `coalesce` keeps the
+-- planner from step_waits, which holds the waits of every flow.
 select s.job_id, s.round, s.name, s.key from relet.flow f join relet.step s on s.job_id = f.job_id and s.round = f.round
-where f.job_id = :job_id and f.released = Undo.HELD and s.kind = 'wait' and s.state = 'open';
+where f.job_id = :job_id and f.released = Undo.HELD and s.kind = 'wait' and coalesce(s.state, '') = 'open';
 
 -- name: wait_extend
 -- Postpone the timeout of a wait, unless an operator has skipped it. `Pending.LOOKUP` lets the wait take an event that came

@@ -68,8 +68,8 @@ where m.batch_id = :parent_id and w.job_id = m.job_id and w.order_key is not nul
 select w.job_id from relet.waiting w
 where w.job_id = :job_id and (
     exists (select 1 from relet.waiting o where o.order_key = w.order_key and o.order_place < w.order_place and o.epoch = 0)
-    or exists (select 1 from relet.order_line l lookup join relet.waiting h on h.job_id = l.job_id
-               where l.key = w.order_key and h.edges > 0));
+    or (select h.edges from relet.waiting h
+        where h.job_id = (select l.job_id from relet.order_line l where l.key = w.order_key)) > 0);
 
 -- name: order_lock_waiting
 -- Lock a job that waits for its order key, or skip it if another transaction has locked it.

@@ -6,10 +6,11 @@ select pg_advisory_xact_lock(hashtext('event positions'), 'relet.event'::regclas
 
 -- name: event_positions_assign
 -- Give a position to every committed event that has none, in the order of their numbers (index event_undelivered).
-update relet.event e set position = p.position
-from (select o.id, nextval('relet.event_seq') as position
-      from (select u.id from relet.event u where u.delivered is null and u.position is null order by u.number) o) p
-where e.id = p.id;
+with drawn as (
+    select o.id, nextval('relet.event_seq') as position
+    from (select u.id from relet.event u where u.delivered is null and u.position is null order by u.number) o)
+update relet.event e set position = ((select jsonb_object_agg(id, position) from drawn) ->> e.id::text)::bigint
+where e.id = any(array(select id from drawn));
 
 -- name: events_since_at
 -- tags: macro

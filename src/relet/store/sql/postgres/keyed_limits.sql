@@ -18,7 +18,7 @@ returning s.limit_name, s.key, s.units, coalesce(
 -- name: slot_vacate
 -- Free the slots of all these jobs, or of none if any job does not hold exactly one slot. In that case, the jobs' keys
 -- must be locked in one ordered pass together with the keys of the waiters.
-with mine as materialized (select s.job_id from relet.slot s where s.job_id = any(:job_ids)),
+with mine as materialized (select s.job_id from relet.slot s where s.job_id = any(:job_ids) order by s.job_id),
 freed as (
     delete from relet.slot s
     where s.job_id = any(:job_ids)
@@ -119,13 +119,14 @@ from unnest(:limit_name_texts, :key_texts) as c(name, key);
 -- name: gate_starts
 select c.name, c.key, s.units, r.claimed_at
 from unnest(:limit_name_texts, :key_texts) as c(name, key)
-cross join lateral (select s.job_id, s.units from relet.slot s where s.limit_name = c.name and s.key = c.key) s
+lookup join relet.slot s on s.limit_name = c.name and s.key = c.key
 left join lateral (select r.claimed_at from relet.running r where r.job_id = s.job_id limit 1) r on true;
 
 -- name: gate_tallies
 select c.name, c.key, t.window_us, t.step, t.units
 from unnest(:limit_name_texts, :key_texts) as c(name, key)
-cross join lateral (select t.window_us, t.step, t.units from relet.tally t where t.limit_name = c.name and t.key = c.key) t;
+cross join lateral (
+    select t.window_us, t.step, t.units from relet.tally t where t.limit_name = c.name and t.key = c.key offset 0) t;
 
 -- name: gate_waiters
 select w.job_id, w.queue, w.rank, w.line_place, w.epoch, w.flags, case when w.run_at > (select relet.now_us()) then 0 else 1 end, j.options,

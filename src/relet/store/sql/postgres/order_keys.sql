@@ -39,7 +39,8 @@ readied as (
            g.attempt, g.crashes, g.suspicions, g.releases, (select relet.now_us())
     from gone g),
 moved as (
-    update relet.order_line l set job_id = g.job_id from gone g where l.key = g.order_key)
+    update relet.order_line l set job_id = ((select jsonb_object_agg(g.order_key, g.job_id) from gone g) ->> l.key)::uuid
+    where l.key = any(array(select g.order_key from gone g)))
 select l.key from line l where l.key not in (select g.order_key from gone g);
 
 -- name: order_advance
