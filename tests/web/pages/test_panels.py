@@ -2,14 +2,19 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NoReturn
 
 import apsw
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Flow, Limit
+from relet.errors import Contended
 from relet.web.pages import page as pages
+from relet.web.pages.routes import ALL_PAGES
 from relet.web.site import make_site
+from tests.app.work import work_off
+from tests.store.helpers import Worker
 from tests.web.conftest import ROOT, make_app
 
 BASE = "/admin/workers"
@@ -50,3 +55,35 @@ def test_slow_query_shows_a_timeout_in_its_own_dashboard_panel_while_other_panel
     page = overview_of(sqlite_app)
     assert "The store took longer than 0 s, so the query was stopped" in page
     assert "No job is running." in page
+
+
+def time_out(_request: pages.PageRequest) -> NoReturn:
+    raise Contended("the query was stopped")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("page", [page for page in ALL_PAGES if page.panels], ids=lambda page: page.name)
+def test_page_loads_whichever_of_its_panels_times_out(
+    sqlite_app: App, monkeypatch: pytest.MonkeyPatch, page: pages.Page
+):
+    @sqlite_app.task(name="order", fair_by="{tenant}", limits=[Limit("api", concurrency=1)])
+    def order(flow: Flow, tenant: str) -> None:
+        flow.wait_for("paid")
+
+    with sqlite_app.batch("import") as batch:
+        batch.add_many(sqlite_app.tasks["mail.send"].call(to=to) for to in ("ann", "bad"))
+    job = order.enqueue("acme")
+    work_off(sqlite_app)
+    with sqlite_app._shared_store.use() as store:
+        Worker(store, "mailer")
+    subject = {"job": job.id, "batch": batch.id, "queue": "email", "worker": "mailer", "limit": "api"}.get(page.name)
+    address = BASE + page.path.format(id=subject, name=subject)
+
+    with TestClient(make_site(sqlite_app, open_to_all=True).asgi, base_url=ROOT) as site:
+        for names in (*([name] for name in page.panels), page.panels):
+            with monkeypatch.context() as patch:
+                for name in names:
+                    patch.setitem(page.panels, name, time_out)
+                response = site.get(address, params={"uncached": ",".join(names) + str(names is page.panels)})
+            assert response.status_code == 200, names
+            assert response.text.count("so the query was stopped") == len(names), names
