@@ -20,6 +20,7 @@ import re
 from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from datetime import UTC, date, datetime, timedelta, tzinfo
+from functools import lru_cache
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
@@ -57,6 +58,8 @@ _FIELDS = (
 _EXAMPLE = 'Example: "30 9 * * mon-fri" is 09:30 on Monday to Friday.'
 _ORDINALS = {"1": "1st", "2": "2nd", "3": "3rd"}
 _LONGEST_TEXT = 200
+REMEMBERED_SCHEDULES = 2**15
+"""The size of a cache with an entry for each schedule. It is more than one scrape of the metrics reads."""
 _PROBED_FROM = datetime(2000, 1, 1)  # noqa: DTZ001 - local times have no time zone
 _NAIVE_EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - a local time
 _EPOCH_DAY = _NAIVE_EPOCH.toordinal()
@@ -147,6 +150,15 @@ def parse(text: str) -> Cron:
     sim = _checked_cronsim(text, " ".join(field[0] for field in fields))
     hourly = len(sim.hours) == 24
     return Cron(" ".join(sim.parts[1:]), sim, hourly, hourly or fields[0][0].startswith("*"))
+
+
+@lru_cache(maxsize=REMEMBERED_SCHEDULES)
+def check(text: str) -> None:
+    """Raise `UsageError` as `parse` does.
+
+    Valid texts are remembered, because every read of a schedule checks one. The `Cron` is not, because it takes kilobytes.
+    """
+    parse(text)
 
 
 def _expand_macro(text: str) -> str:

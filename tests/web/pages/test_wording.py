@@ -10,6 +10,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Reject, Retry
+from relet.clock import DAY
 from relet.errors import StepFailed
 from relet.testing import Harness
 from relet.web import request_pool
@@ -288,3 +289,14 @@ def test_metrics_can_leave_out_schedules_without_a_problem(t: Harness, site: Tes
     assert exported("") == set(NAMES)
     assert exported("?schedules=problems") == {"digest-2"}
     assert site.get("/metrics?schedules=some").status_code == 400
+
+
+def test_second_scrape_parses_no_cron_expression(t: Harness, site: TestClient, monkeypatch: pytest.MonkeyPatch):
+    for minute in range(3):
+        t.app.schedules.upsert_by_name(f"digest-{minute}", "send", {}, cron=f"{minute} 9 * * *")
+    t.app.schedules["digest-0"].pause()
+    t.clock.advance(3 * DAY)
+    assert site.get("/metrics?schedules=problems").status_code == 200
+    monkeypatch.delattr("cronsim.CronSim")
+
+    assert set(re.findall(r'schedule="([^"]+)"', site.get("/metrics").text)) >= {"digest-1", "digest-2"}

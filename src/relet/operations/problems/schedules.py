@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
+from functools import lru_cache
 from shlex import quote
 
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.formats.cron import zone_of
+from relet.formats.cron import REMEMBERED_SCHEDULES, zone_of
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
@@ -18,6 +18,7 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
 from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.cause import display_line
+from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.alerts import BEAT_RECORD_US
@@ -176,11 +177,7 @@ def _is_paused(snapshot: Snapshot, job: FailedJob) -> bool:
 
 def _forgotten_pause(row: ScheduleRow, snapshot: Snapshot) -> Problems:
     """Report a pause without a reason, once a due time that it has missed is `alert_after` old."""
-    rule = row.definition.rule
-    due_at = None
-    with suppress(UsageError):
-        if rule is not None and row.paused_at is not None and not row.dormant:
-            due_at = rule.next_after(row.paused_at)
+    due_at = None if row.paused_at is None or row.dormant else _first_due_after(row.definition.rule, row.paused_at)
     if due_at is not None and not snapshot.is_recent(due_at):
         what = f"is paused by {row.paused_by} without a reason, and has missed its runs for {format_us(snapshot.now - due_at)}"
         advice = f"{_command(row, 'resume')}; or pause it again with --reason"
@@ -194,15 +191,21 @@ def _waiting_since(row: ScheduleRow) -> int | None:
     Return None if it is not waiting.
     """
     pending_at = row.progress.pending_at
-    rule = row.definition.rule
     if pending_at is None or not row.definition.depends_on:
         return None
     # `pending_at` holds only the latest due time, but the schedule may have been waiting for longer.
     # The wait began at the first due time after the schedule's last run.
-    with suppress(UsageError):
-        if rule is not None and (first_due_at := rule.next_after(row.fired_at or row.changed_at)):
-            return min(first_due_at, pending_at)
-    return pending_at
+    first_due_at = _first_due_after(row.definition.rule, row.fired_at or row.changed_at)
+    return min(first_due_at or pending_at, pending_at)
+
+
+@lru_cache(maxsize=REMEMBERED_SCHEDULES)
+def _first_due_after(rule: Recurrence | None, at: int) -> int | None:
+    """Return the first due time after `at`, or None if it is unknown. Every scrape of the metrics asks again."""
+    try:
+        return None if rule is None else rule.next_after(at)
+    except UsageError:
+        return None
 
 
 def _problem(

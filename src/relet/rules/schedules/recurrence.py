@@ -10,7 +10,7 @@ from typing import Literal, Self, cast
 import msgspec
 
 from relet.errors import UsageError
-from relet.formats.cron import LocalTimes, parse, zone_of
+from relet.formats.cron import LocalTimes, check, parse, zone_of
 from relet.formats.duration import MAX_US, Duration, format_us, to_us
 from relet.formats.moment import LAST_AT
 from relet.formats.textsafe import shown
@@ -64,7 +64,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
                 f"A schedule has either an interval or a cron expression. Give exactly one of them: {_EXAMPLES}."
             )
         if self.cron:
-            parse(self.cron)
+            check(self.cron)
         elif not SECOND <= self.every_us <= MAX_US:
             raise UsageError(
                 f"every={_format_duration(self.every_us)} is not between 1 second and 100 years, the shortest and "
