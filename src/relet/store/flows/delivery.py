@@ -179,8 +179,8 @@ class EventRetentionMethods(StoreMethods):
     def continue_horizon_search(self, search: HorizonSearch, plain_tasks: Collection[str], limit: int) -> HorizonSearch:
         """Read the next page of a search, which has about `limit` jobs of each state."""
         page_ends, marks = _RERUN_STATEMENTS if search.stage is HorizonStage.RERUNS else _JOB_STATEMENTS
-        ends = self._read_rows(page_ends, past=search.after, limit=limit)[0]
-        end = min(filter(None, ends), default=LAST_ID)[:_ID_TIME_BYTES] + LAST_ID[_ID_TIME_BYTES:]
+        ends: list[bytes] = [end or LAST_ID for end in self._read_rows(page_ends, past=search.after, limit=limit)[0]]
+        end = min(ends)[:_ID_TIME_BYTES] + LAST_ID[_ID_TIME_BYTES:]
         rows = self._read_rows(marks, past=search.after, id=end)
         cutoffs = [search.horizon, *((mark, at) for task, mark, at in rows if task not in plain_tasks)]
         horizon = EventHorizon(
