@@ -63,7 +63,7 @@ class PendingWork(Enum):
     A row counts only if the worker knows its task, and its queue accepts new jobs.
     """
     READY = auto()
-    """Some jobs are ready. If no worker may take them, they must be checked for an expiry or a deadline."""
+    """Some jobs may be ready. If no worker may take them, they must be checked for an expiry or a deadline."""
     SESSION_CHANGED = auto()
     """The store has news for this idle worker, which the worker must fetch with `Store.poll_session`.
 

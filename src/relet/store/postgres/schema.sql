@@ -292,8 +292,9 @@ create table relet.session (
     refused integer,                    -- How many of its results the store keeps refusing. Null for older workers.
     refused_at bigint                   -- Since when `refused` has been above 0.
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 200);
--- Finds the workers that `ring` can wake.
-create index session_asleep on relet.session (id) where asleep = 1 and ended_at is null;
+-- Finds the workers that `ring` can wake. An open transaction keeps all old versions of a row in the index, but a search
+-- for valid leases leaves out those that are older than one lease.
+create index session_asleep on relet.session (lease_until) where asleep = 1 and ended_at is null;
 
 -- Keeps `task_hashes` in step with `tasks`, also for workers of earlier versions.
 create function relet.set_task_hashes() returns trigger language plpgsql as $$
@@ -1912,11 +1913,17 @@ declare
     relet_sleepers no scroll cursor for
         select s.id, relet.is_sure(s.id, s.tier, s.offers, job_needs)
         from (select s.id, s.queues, s.task_hashes, s.offers, s.tier from relet.session s
-              where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+              where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
                 and s.id is distinct from chosen
               order by case when chosen is not null or s.gathering::jsonb ? job_task then -1
                             when s.id = any(woken) then 2 + random()
-                            else coalesce((select 1 + random() from relet.running r where r.session_id = s.id limit 1), 0) end,
+                            when s.busy > 0 then 1 + random()
+                            -- `busy` covers the jobs up to the last renewal. Look only for newer ones, because an open
+                            -- transaction keeps all finished claims in the index. This form rules out the primary key.
+                            else coalesce((select 1 + random() from relet.running r
+                                           where r.session_id <= s.id and (r.session_id, r.job_id)
+                                                 > (s.id, rpad(lpad(to_hex(s.renewed_at / 1000 - 1000), 12, '0'), 32, '0')::uuid)
+                                           order by r.session_id, r.job_id limit 1), 0) end,
                        uuid_hash_extended(s.id, relet.now_us() / 10000000)
               offset 0) s
         where relet.serves(s.queues, s.task_hashes, job_queue, job_task);
@@ -1959,7 +1966,8 @@ declare
     many record;
 begin
     if current_setting('relet_wake.all_woken', true) = 'on'
-        or not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null)
+        or (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
+            order by s.lease_until desc limit 1) is null
     then
         return null;
     end if;
@@ -1967,8 +1975,10 @@ begin
     pairs := array(
         select array[case when relet.serves(s.queues, s.task_hashes, f.queue, f.task) and relet.is_sure(s.id, s.tier, s.offers, f.needs)
                           then 'relet_' || replace(s.id::text, '-', '') end, 'now ' || f.rank || ' ' || f.queue]
-        from relet.session s cross join (select queue, rank, task, needs from fresh limit 2) f
-        where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock() limit 2);
+        from (select s.id, s.queues, s.task_hashes, s.offers, s.tier from relet.session s
+              where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
+              order by s.lease_until desc limit 2) s
+        cross join (select queue, rank, task, needs from fresh limit 2) f limit 2);
     if cardinality(pairs) = 2 and pairs[1][1] is not null then
         perform relet.wake(pairs[1][1], pairs[1][2]);
         return null;
@@ -1985,14 +1995,14 @@ begin
         into many from (select queue, rank, task, needs from fresh limit 1000) f;
         if many.are_alike and earlier + many.jobs < 1000 and exists (
             select 1 from relet.session s
-            where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+            where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
               and (s.gathering::jsonb ->> job.task)::bigint >= earlier + many.jobs)
         then
             perform relet.wake_for(job.queue, job.rank, job.task, job.needs);
         else
             perform relet.wake('relet_' || tg_table_schema, ''), set_config('relet_wake.all_woken', 'on', true)
             where exists (select 1 from relet.session s
-                          where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+                          where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
                             and (s.queues = '[]' or s.queues::jsonb ?| many.queues) and s.task_hashes && many.tasks);
         end if;
         exit;
@@ -2009,9 +2019,9 @@ declare
 begin
     select string_agg(replace(s.id::text, '-', ''), ' ') into woken from (
         select s.id from relet.session s
-        where s.asleep = 1 and s.ended_at is null and s.lease_until > relet.lease_clock()
+        where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
           and (s.queues = '[]' or s.queues::jsonb ?| array[served, '*'])
-        order by s.id limit 64) s;
+        order by s.lease_until desc limit 64) s;
     if woken is not null then
         perform relet.wake('relet_' || (select n.nspname from pg_class c join pg_namespace n on n.oid = c.relnamespace
                                         where c.oid = 'relet.session'::regclass), woken);
@@ -2025,7 +2035,8 @@ declare
     one text;
     rung integer := 0;
 begin
-    if not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null) then
+    if (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
+        order by s.lease_until desc limit 1) is null then
         return 0;
     end if;
     for one in select distinct f from unnest(freed) f loop

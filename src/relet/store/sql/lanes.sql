@@ -19,3 +19,8 @@ pair(queue, rank) as (
     from pair p where p.rank is not null
 )
 select queue, rank from pair where rank is not null order by queue, rank;
+
+-- name: ready_is_large
+-- tags: macro
+-- Only PostgreSQL keeps deleted rows in a table.
+(1 = 0)

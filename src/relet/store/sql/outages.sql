@@ -39,11 +39,12 @@ same as materialized (
           select 1 from relet.done_last s where s.what = 'steady ' || relet.boot() and abs(c.now - h.at - (c.steady - s.at)) <= 1000000))
       -- No job is ready or running, and no failure lies within the health window. The jobs are checked last, because
       -- an open transaction elsewhere can keep very many deleted rows in their tables.
-      and not exists (select 1 from relet.ran) and not exists (select 1 from relet.uncounted)
+      and not exists (select 1 from relet.uncounted)
       and case when exists (
           select 1 from relet.figure f where f.step_us = 60000000 and f.at > h.at - :window_us - 60000000
           and (f.at > h.at - 60000000 or f.failed + f.dead > 0)) then false
-          else not exists (select 1 from relet.ready) and not exists (select 1 from relet.running) end
+          else not exists (select 1 from relet.ran) and not exists (select 1 from relet.ready)
+               and not exists (select 1 from relet.running) end
       -- No queue is paused, unhealthy or in an outage.
       and not exists (select 1 from relet.queue q where q.paused_at is not null)
       and not exists (select 1 from relet.health l where l.healthy = 0)

@@ -63,13 +63,13 @@ select
     exists (select 1 from relet.alert_channel where relet.alert_check_at() - relet.now_us() not between 1 and 600000000),
     -- INBOX
     relet.inbox_has_rows(),
-    -- READY
-    (select min(r.queue) from relet.ready r) is not null,
+    -- READY. Beside an old snapshot, it would take ever longer to prove that the table is empty.
+    relet.ready_is_large() or (select min(r.queue) from relet.ready r) is not null,
     -- ASKED
     :session_id is not null and (
         exists (select 1 from relet.breaker b where b.opened_at is not null)
-        or not exists (select 1 from relet.session s where s.id = :session_id and s.ended_at is null and s.verb = ''
-                       and s.boot = relet.boot() and s.lease_until > relet.lease_clock())),
+        or (select 1 from relet.session s where s.id between :session_id and :session_id and s.ended_at is null and s.verb = ''
+            and s.boot = relet.boot() and s.lease_until > relet.lease_clock() order by s.id desc limit 1) is null),
     -- DEPTH
     not exists (select 1 from relet.done_last d where d.what = 'depth'
                 and d.at > (select at from soon) - :soon_us - :depth_us and d.at <= (select at from soon));

@@ -3,7 +3,8 @@
 -- name: notifications_hold
 -- Hold this transaction's notifications back if a worker is idle and other transactions notify too. Return whether
 -- they are held.
-select case when not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null) then false
+select case when (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null and s.lease_until > (select relet.lease_clock())
+                  order by s.lease_until desc limit 1) is null then false
             when relet.others_notify() then relet.hold_notifications() else false end;
 
 -- name: notifications_take

@@ -1,0 +1,1 @@
+-- This step changes only PostgreSQL. SQLite keeps no old versions of a row in its tables.
