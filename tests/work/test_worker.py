@@ -1,8 +1,10 @@
 """Test an in-process worker on a real store, with every executor and every way in which a run can end."""
 
 import threading
+from collections.abc import Iterator
 from typing import Any
 
+import psutil
 import pytest
 
 from relet import App
@@ -607,6 +609,23 @@ def test_worker_cannot_be_started_twice(sandbox: Sandbox) -> None:
     worker = sandbox.worker()
     with pytest.raises(UsageError, match="has been started before"):
         worker.start()
+
+
+def test_worker_that_fails_to_start_leaves_no_descriptor_open(shared_url: str) -> None:
+    with App(shared_url) as app:
+
+        @app.around_worker
+        def refuse() -> Iterator[None]:
+            raise ValueError("not today")
+            yield
+
+        def count_after_failed_start() -> int:
+            with pytest.raises(ValueError, match="not today"):
+                app.worker().start()
+            return psutil.Process().num_fds()
+
+        first = count_after_failed_start()
+        assert count_after_failed_start() <= first
 
 
 def test_draining_a_worker_that_was_never_started_finishes_immediately(sandbox: Sandbox) -> None:
