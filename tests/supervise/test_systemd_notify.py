@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -10,6 +11,8 @@ import pytest
 
 from relet.clock import SECOND
 from relet.supervise.systemd import SupervisorState, SystemdNotifier
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has systemd")
 
 UNHEALTHY = SupervisorState(0, 1, reloading=False, ending=False, is_healthy=False)
 

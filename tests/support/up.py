@@ -13,6 +13,8 @@ from pathlib import Path
 from socket import create_server
 from typing import Any, Self
 
+import psutil
+
 from relet.records.slots import SlotInfo
 from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
 from relet.supervise.state_dir import FOLDER, StateDirectory
@@ -124,7 +126,7 @@ def alive(pids: Iterable[int | None]) -> set[int]:
     """Return the pids that are still running. A zombie does not count."""
     found: set[int] = set()
     for pid in pids:
-        with suppress(OSError):
-            if pid and ") Z " not in Path(f"/proc/{pid}/stat").read_text():
+        with suppress(psutil.NoSuchProcess):
+            if pid and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
                 found.add(pid)
     return found

@@ -59,7 +59,8 @@ def test_healthy_store_passes_all_checks(cli: Cli, shop: SampleStore) -> None:
     assert found["durability"] == "journal_mode = wal, synchronous = full"
     assert found["engine"].startswith("sqlite 3.")
     checks = {finding["check"] for finding in ran.json["findings"]}
-    assert {"python", "sqlite library", "disk", "file system", "fsync", "schema", "clock", "store", "workers"} <= checks
+    assert {"python", "sqlite library", "disk", "fsync", "schema", "clock", "store", "workers"} <= checks
+    assert "file system" in checks or sys.platform != "linux"  # Only Linux lists its file systems in /proc.
 
 
 @pytest.mark.usefixtures("fresh_modules")

@@ -3,6 +3,7 @@
 import gc
 import os
 from contextlib import closing
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -54,6 +55,7 @@ def test_process_forked_by_a_task_exits_when_it_reaches_the_end_of_the_task_func
     assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="without /proc, the resource tracker is killed with the task")
 def test_shared_memory_of_killed_task_is_removed(any_sandbox: Sandbox) -> None:
     any_sandbox.worker()
     assert any_sandbox.run_until_time_limit(untidy.share, "timeout", lines=1).error == "ran into its timeout"
