@@ -2,8 +2,8 @@
 
 import gc
 import os
-from contextlib import closing
 import sys
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
