@@ -29,6 +29,8 @@ FAILURES = {Kind.JOBS_FAILING, Kind.DEAD_LETTERS}
 TESTED_WITH_MOVES = {Kind.OLD_STORE, Kind.MOVE_UNFINISHED}
 TESTED_WITH_A_CLUSTER = {Kind.NODE_UNAVAILABLE, Kind.CLUSTER_DEGRADED}
 """The tests of these kinds, which also check `since`, are in the `test_command*.py` of the move and the cluster."""
+TESTED_WITH_A_SERVER = {Kind.VACUUM_BLOCKED}
+"""`test_blocked_vacuum.py` has a server of its own, because the transactions of other tests would count."""
 
 OBSTACLES = {
     "task": incidents.task_is_unknown,
@@ -58,7 +60,7 @@ DESCRIPTIONS |= {"store", "dead_advice", "lacked_outage"}
 def test_every_reason_that_a_job_can_be_blocked_has_a_test_scenario():
     """A feature that holds jobs back adds a fact for `relet why`. It then needs a problem and an incident too."""
     assert set(JobSituation.__struct_fields__) == OBSTACLES.keys() | END_BY_THEMSELVES | DESCRIPTIONS
-    assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER | TESTED_WITH_MOVES
+    assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER | TESTED_WITH_MOVES | TESTED_WITH_A_SERVER
 
 
 @pytest.mark.parametrize("incident", INCIDENTS)

@@ -17,7 +17,7 @@ from relet.errors import TablesMissing
 from relet.formats.duration import format_us
 from relet.formats.textsafe import describe
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, ok, warning
-from relet.operations.problems.store import read_nodes
+from relet.operations.problems.store import describe_session, read_nodes
 from relet.records.status import Finding
 from relet.rules.why.words import listed
 from relet.runtime.clock import SECOND
@@ -276,12 +276,9 @@ def _lock_note(lock: TableLock) -> Finding:
     if lock.pid is None:
         advice = "find it in pg_prepared_xacts, and commit it or roll it back"
         return note("locks", f"a prepared transaction holds {effect}", advice)
-    age = "" if lock.open_us is None else f"in a transaction for {format_us(max(0, lock.open_us))}"
-    details = (lock.role and f"role {lock.role}", lock.application and f"application {lock.application}", age)
-    session = f"session {lock.pid} ({', '.join(filter(None, details))})"
     verb = f"waits behind session {lock.waits_for} for" if lock.waits_for else "holds"
     advice = f"if the lock stays, end that transaction, or roll it back with: select pg_terminate_backend({lock.pid})"
-    return note("locks", f"{session} {verb} {effect}", advice)
+    return note("locks", f"{describe_session(lock)} {verb} {effect}", advice)
 
 
 def check_nodes(context: DoctorInput) -> Findings:

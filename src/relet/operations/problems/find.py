@@ -62,6 +62,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     tokens.expiring_tokens,
     store.node_problems,
     store.sequences_behind,
+    store.blocked_vacuum,
     store.jobs_left_behind,
 )
 

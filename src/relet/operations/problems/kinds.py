@@ -56,6 +56,7 @@ class Kind(StrEnum):
     OUTBOX_STALLED = auto()
     WEBHOOKS_UNSENT = auto()
     WEBHOOK_FAILING = auto()
+    VACUUM_BLOCKED = auto()
     OLD_STORE = auto()
     MOVE_UNFINISHED = auto()
     ALERTS_FAILING = auto()

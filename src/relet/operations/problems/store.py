@@ -12,6 +12,7 @@ from __future__ import annotations
 import shlex
 from functools import lru_cache
 
+from relet.formats.duration import format_us
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import shown
 from relet.operations.problems.kinds import Kind, Problem, Problems
@@ -23,11 +24,16 @@ from relet.store.external_tx.outbox import peek
 from relet.store.move.leftovers import abandoned_stores, move_started_at
 from relet.store.node_status import has_several_nodes, query_nodes
 from relet.store.port.inbox import MAX_WAIT_US, InboxGroup, Obstacle, OutboxStall
+from relet.store.port.problems import TableLock, VacuumBlocker
 
 # ── The store and its nodes ──
 
 
 NODE_QUERY_INTERVAL_US = 10 * SECOND
+OUTLASTED_RUNS = 5_000
+"""After this many runs beside an open transaction, a job costs PostgreSQL several times as much."""
+OUTLASTED_US = 5 * MINUTE
+"""How long the transaction must stay open after those runs to be listed."""
 _ADVICE = "relet cluster health"
 
 
@@ -62,6 +68,37 @@ def sequences_behind(snapshot: Snapshot) -> Problems:
         advice = f"run this as the owner: {behind.repair}"
         since_at = min(behind.written_at or snapshot.facts.store_created_at, snapshot.now)
         yield Problem(Kind.SEQUENCES_BEHIND, "", "critical", what, advice, since_at, "/health")
+
+
+def blocked_vacuum(snapshot: Snapshot) -> Problems:
+    """Report an open transaction that slows the store. It may be a backup or a report, so it raises no alert."""
+    blocker = snapshot.store.insights.vacuum_blocker(snapshot.now - OUTLASTED_US, OUTLASTED_RUNS)
+    if blocker is None or blocker.runs < OUTLASTED_RUNS:
+        return
+    if blocker.open_us is not None and blocker.open_us < OUTLASTED_US:
+        return  # Its snapshot has inherited the age of a transaction that has just ended.
+    session = describe_session(blocker)
+    holder = f"a transaction on the standby behind {session}" if blocker.is_standby else session
+    what = f"jobs are getting slower, because {holder} has held back vacuum during at least {blocker.runs:,} runs"
+    advice = (
+        "find it in the standby's pg_stat_activity, and end it unless you need it"
+        if blocker.is_standby
+        else f"unless it is a backup or other work that you need, end it: select pg_terminate_backend({blocker.pid})"
+    )
+    yield Problem(
+        Kind.VACUUM_BLOCKED, "", "warning", what, advice, blocker.since_at, "/health", quiet=True, advisory=True
+    )
+
+
+def describe_session(session: TableLock | VacuumBlocker) -> str:
+    """Name a PostgreSQL session, with the details that this role may see."""
+    age = "" if session.open_us is None else f"in a transaction for {format_us(max(0, session.open_us))}"
+    details = (
+        session.role and f"role {session.role}",
+        session.application and f"application {session.application}",
+        age,
+    )
+    return f"session {session.pid} ({', '.join(filter(None, details))})"
 
 
 def jobs_left_behind(snapshot: Snapshot) -> Problems:

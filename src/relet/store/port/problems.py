@@ -166,6 +166,22 @@ class TableLock(NamedTuple):
     """If the lock is only requested, a session that it waits for. Writes then queue up behind the request."""
 
 
+class VacuumBlocker(NamedTuple):
+    """A PostgreSQL session that keeps vacuum from removing the rows of finished jobs."""
+
+    pid: int
+    role: str
+    application: str
+    open_us: int | None
+    """The age of the session's transaction, or None if PostgreSQL hides it from this role."""
+    is_standby: bool
+    """Whether the session only passes on the feedback of a standby, on which the transaction is open."""
+    runs: int
+    """How many runs the transaction has outlasted, at least."""
+    since_at: int
+    """The minute of the first of those runs."""
+
+
 class SequencesBehind(NamedTuple):
     """The PostgreSQL sequences whose next number is not above those in the stored rows."""
 

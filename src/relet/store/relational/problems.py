@@ -31,6 +31,7 @@ from relet.store.port.problems import (
     StuckReason,
     TaskActivity,
     Throughput,
+    VacuumBlocker,
     VersionedFlows,
     WorkerExit,
 )
@@ -185,6 +186,13 @@ class ProblemReading(StoreMethods):
         """Return the sequences that a move of the database has left behind, judged by a sample of the rows.
 
         Only PostgreSQL has sequences. Those that the role may not read are skipped.
+        """
+        return None
+
+    def vacuum_blocker(self, before_at: int, limit: int) -> VacuumBlocker | None:  # noqa: ARG002  PostgreSQL uses them.
+        """Return the session that holds back vacuum the most, if it has outlasted runs that ended before a time.
+
+        The runs are counted in up to `limit` rows of statistics. Only PostgreSQL has such sessions.
         """
         return None
 

@@ -1,4 +1,4 @@
--- Queries about the PostgreSQL server itself, for `relet doctor`.
+-- Queries about the PostgreSQL server itself, for `relet doctor` and the list of problems.
 
 -- name: engine_facts
 -- Return the server's version, durability settings, database size, connection limit and count, the age of the oldest
@@ -20,6 +20,35 @@ from pg_stat_activity a
 where a.datname = current_database() and a.usename is not null and a.pid <> pg_backend_pid()
   and coalesce(a.backend_xmin, a.backend_xid) is not null
 order by 3 desc limit 1;
+
+-- name: engine_vacuum_blocker
+-- Return the session that holds back vacuum the most, how many runs it had outlasted by `:before_at`, and the minute of
+-- the first. A transaction in another database counts only if it has written, and a standby through its feedback.
+--
+-- PostgreSQL hides the times of another role's session, but not its transaction ids. So those runs are in the statistics
+-- that a later transaction has written. If the newest of them is older than the session's snapshot, no others are read.
+with blocker as materialized (
+    select a.pid, a.usename, a.application_name, a.xact_start, r.pid is not null as is_standby, ages.oldest
+    from pg_stat_activity a
+        left join pg_stat_replication r on r.pid = a.pid
+        left join pg_replication_slots s on s.active_pid = a.pid
+        cross join lateral (select greatest(age(a.backend_xid), age(s.xmin), case
+            when a.datname is null or a.datname = current_database() then age(a.backend_xmin) end) as oldest) ages
+    where a.usename is not null and a.pid <> pg_backend_pid() and ages.oldest is not null
+      and a.pid not in (select v.pid from pg_stat_progress_vacuum v)
+      and not exists (select 1 from pg_prepared_xacts p where p.transaction = a.backend_xmin)
+    -- Every new snapshot is as old as the oldest writing transaction, so that one goes first.
+    order by ages.oldest desc, age(a.backend_xid) desc nulls last, a.xact_start nulls first limit 1),
+recent as materialized (
+    select f.at, f.succeeded + f.failed + f.dead + f.snoozed + f.released as runs,
+           age(f.xmin) <= (select oldest from blocker) as is_outlasted
+    from relet.figure f where f.step_us = 60000000 and f.at <= :before_at - 60000000 order by f.at desc limit :limit)
+select b.pid::int8, b.usename::text, coalesce(b.application_name, ''),
+       (extract(epoch from clock_timestamp() - b.xact_start) * 1000000)::int8, b.is_standby, outlasted.runs, outlasted.since_at
+from blocker b cross join (
+    select sum(r.runs)::int8 as runs, min(r.at) as since_at from recent r
+    where r.is_outlasted and (select is_outlasted from recent limit 1)) outlasted
+where outlasted.runs is not null;
 
 -- name: engine_job_table_locks
 -- Return the sessions that hold or request a lock on the table of jobs, or on a partition, that conflicts with writes.
