@@ -17,7 +17,6 @@ from relet.settings import Settings
 from relet.settings.sources import project_dir
 from relet.supervise.release_link import ReleaseLink, local_store
 from relet.supervise.systemd import RUNTIME_STATE_FOLDER, Service, node_unit, unit
-from relet.work.system.app_import import SETTINGS_VARIABLE
 
 
 def configure_systemd(parser: Parser) -> None:
@@ -94,14 +93,14 @@ def _supervisor_service(service: Service, relet: list[str], folder_flags: list[s
 
 def _django_variables(folder: Path) -> dict[str, str]:
     """Return the variables with which `manage.py relet` finds the project. The unit does not run `manage.py`."""
-    if not os.environ.get(SETTINGS_VARIABLE):
+    if not (settings_module := os.environ.get("DJANGO_SETTINGS_MODULE")):
         return {}
     paths = [os.path.realpath(path) for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     if (link := ReleaseLink.find()) and link.releases:
         # With a relative path, each process finds the folder in its own release.
         paths = [os.path.relpath(path, folder) if Path(path).is_relative_to(link.release) else path for path in paths]
     variables = {
-        SETTINGS_VARIABLE: os.environ[SETTINGS_VARIABLE],
+        "DJANGO_SETTINGS_MODULE": settings_module,
         "RELET_APP": os.environ.get("RELET_APP"),
         "PYTHONPATH": os.pathsep.join(paths),
     }
