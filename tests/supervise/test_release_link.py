@@ -238,6 +238,19 @@ def test_command_that_leaves_the_old_release_running_says_so(site, command, has_
         assert f"still runs in {site.release(1)}" in done.stderr
 
 
+@pytest.mark.slow
+def test_reload_succeeds_if_the_program_finds_the_new_release_by_its_own_folder(site):
+    url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
+    upload_both(site, url, f'{WORKER}cwd = "{site.current}"\n')
+    del site.env["PWD"]
+    with site.supervising("--folder", str(state), state=state), closing(App(url)) as app:
+        site.env["PWD"] = str(site.current)
+        assert running_release(app) == 1
+        site.switch(2)
+        assert site.relet("up", "reload", "--folder", str(state)).returncode == 0
+        assert running_release(app) == 2
+
+
 def add_environment(site: Site, number: int) -> None:
     """Give a release a virtual environment whose package `library` knows the release's number."""
     venv.create(site.release(number) / ".venv", symlinks=True)

@@ -86,6 +86,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The supervisor's process id."""
     folder: bytes = b""
     """The supervisor's working directory, if it is known."""
+    is_folder_used: bool = True
+    """Whether one of those programs starts in or below `folder`. One whose `cwd` names a link may have left it."""
     warning: str = ""
     """Why a reload went ahead in the old release. The supervisor has also logged it."""
 

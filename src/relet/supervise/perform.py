@@ -101,7 +101,8 @@ class RequestHandler:
         slots = self._fleet.named(names, leaving=True)
         answer = Answer(slots=tuple(slot_info(self._fleet, slot) for slot in slots), pid=os.getpid())
         with suppress(OSError):  # The working directory may have been deleted.
-            return replace(answer, folder=os.fsencode(Path.cwd()))
+            is_used = any(Path(slot.program.cwd).resolve().is_relative_to(Path.cwd()) for slot in slots)
+            return replace(answer, folder=os.fsencode(Path.cwd()), is_folder_used=is_used)
         return answer
 
     def _reply_when(self, done: Callable[[], bool], answer: Callable[[], Answer], reply: Reply) -> None:
