@@ -21,6 +21,7 @@ COMMANDS = {
     "everyday": ("benchmarks.peers.everyday",),
     "ratios": ("benchmarks.peers.ratios",),
     "commits": ("benchmarks.peers.commits",),
+    "old-snapshot": ("benchmarks.peers.old_snapshot",),
     "peers": ("benchmarks.peers",),
     "flows": ("benchmarks.peers.flows",),
     "streams": ("benchmarks.peers.streams",),

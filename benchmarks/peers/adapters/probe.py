@@ -6,6 +6,7 @@
     one SECONDS            enqueue one job per call for this long
     bulk COUNT             enqueue COUNT jobs, 1,000 per call
     stamps COUNT EVERY_MS  enqueue jobs that record their start latency
+    bursts COUNT EVERY_MS  the same, in bursts of random sizes, with this mean time for a job
     calls COUNT EVERY_MS   enqueue jobs, and print the median duration of a call
     gets COUNT EVERY_MS    the same, but each call also waits for its job's result
     group COUNT WAIT       send one group, and print how long that takes. If WAIT is "get", also wait for its results
@@ -45,6 +46,8 @@ from typing import Any
 BATCH = 1000
 WARM_UP_JOBS = 20
 WARM_UP_SECONDS = 1
+SHORT_JOB_SECONDS = 0.01
+LARGEST_BURST = 24
 INSERT_ORDER = "insert into orders (total) values (100)"
 STEPS = 10
 """The number of steps in each measured flow."""
@@ -212,6 +215,19 @@ async def stamps(producer: Producer, count: str, every_ms: str) -> None:
         await producer.stamp(time.monotonic())
 
 
+async def bursts(producer: Producer, count: str, every_ms: str) -> None:
+    """Enqueue jobs that record their start latency, in bursts whose sizes and pauses are the same in every run."""
+    rng = random.Random(1)
+    due = time.monotonic()
+    left = int(count)
+    while size := min(left, rng.randint(1, LARGEST_BURST)):
+        for _ in range(size):
+            await producer.stamp(time.monotonic())
+        left -= size
+        due += rng.expovariate(1000 / (size * float(every_ms)))
+        await producer.pause(max(0.0, due - time.monotonic()))
+
+
 async def calls(producer: Producer, count: str, every_ms: str) -> None:
     """Print the median duration of an enqueue as JSON."""
     await _time_calls(producer, lambda: producer.noop(0), int(count), float(every_ms))
@@ -297,6 +313,7 @@ COMMANDS: dict[str, Command] = {
     "one": enqueue_singly,
     "bulk": bulk,
     "stamps": stamps,
+    "bursts": bursts,
     "calls": calls,
     "gets": gets,
     "group": group,
