@@ -19,10 +19,11 @@ from relet.job.job import NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.runtime.clock import secret
-from relet.store.cluster.log import NoAnswer, Queued
+from relet.store.cluster.log import NoAnswer, Queued, WriterTicket
 from relet.store.cluster.node import relay_server
 from relet.store.cluster.node.relay_server import RelayServer
 from relet.store.cluster.relay_calls import (
+    BUSY,
     CONTENTION_US,
     MAX_CALL_BYTES,
     MAX_CALL_JOBS,
@@ -32,7 +33,7 @@ from relet.store.cluster.relay_calls import (
     RelayRequest,
     TurnCall,
 )
-from relet.store.cluster.relay_client import BYPASS_US, CHANGEOVER_US
+from relet.store.cluster.relay_client import BYPASS_US, CHANGEOVER_US, MAX_BUSY_US
 from relet.store.connections.commit_queue import enqueue_with_retries
 from relet.store.db.call_timer import CallTimer, steady
 from relet.store.jobs.enqueue_routes import Route
@@ -419,3 +420,139 @@ def test_server_declines_at_once_after_a_failure_until_it_can_write_again(bed: C
     assert server._waiting.empty()
     server.step()
     assert ask_and_step() is DONE
+
+
+# ── A long writer queue ──
+
+
+class QueuedRelay:
+    """A relay whose next append puts it behind other writers. Each of its waits ends after one look at the queue."""
+
+    def __init__(self, bed: ClusterBed) -> None:
+        self._bed = bed
+        self._other = bed.store_on(other := bed.db())
+        other.has_relay = False
+        self.db = bed.db()
+        self.db.node_state = self.db.node_state._replace(barrier=0)
+        self.server = RelayServer(self.db, "", Event())
+        self.queue_moves = True
+        self.tickets: set[str] = set()
+        self.db.writer.log = self
+
+    def __getattr__(self, name: str):
+        return getattr(self._bed.log, name)
+
+    def append(self, after: int, data: bytes, ticket: WriterTicket):
+        return self._bed.log.append(after, data, ticket) if self.db.node_state.barrier else self.join(ticket)
+
+    def join(self, ticket: WriterTicket) -> Queued:
+        self.tickets.add(ticket.name)
+        queued = self._bed.log.join(ticket)
+        if self.queue_moves:
+            put_new(self._other, queue="other")
+        return queued
+
+    def get_turn(self) -> None:
+        self.db.node_state = self.db.node_state._replace(barrier=2)
+
+    def send(self, pool: ThreadPoolExecutor, *jobs: NewJob) -> Future[RelayReply]:
+        body = msgspec.msgpack.encode(enqueue_request(self._bed, *jobs))
+        waiting = self.server._waiting.qsize()
+        reply = pool.submit(lambda: msgspec.msgpack.decode(self.server.answer(body), type=RelayReply))
+        until(lambda: reply.done() or self.server._waiting.qsize() > waiting, 10, 0.001)
+        return reply
+
+    def reply_after_one_step(self, *jobs: NewJob) -> RelayReply:
+        with ThreadPoolExecutor(1) as pool:
+            reply = self.send(pool, *jobs)
+            self.server.step()
+            return reply.result()
+
+    def written(self) -> list[bytes]:
+        return [job_id for (job_id,) in self._bed.rows("select job_id from relet.ready where queue <> 'other'")]
+
+
+@pytest.fixture
+def queued(bed: ClusterBed, monkeypatch: pytest.MonkeyPatch) -> QueuedRelay:
+    monkeypatch.setattr(relay_server, "WAIT_US", 10 * SECOND)
+    monkeypatch.setattr(relay_server, "CallTimer", lambda *_: CallTimer(steady(), 1))
+    return QueuedRelay(bed)
+
+
+def test_relay_keeps_its_place_in_a_moving_queue_and_takes_its_group_at_its_turn(queued: QueuedRelay):
+    assert queued.reply_after_one_step(new()) == BUSY
+    with ThreadPoolExecutor(1) as pool:
+        reply = queued.send(pool, job := new())
+        queued.server.step()
+        queued.server.step()
+        assert not reply.done()
+        queued.get_turn()
+        queued.server.step()
+        assert reply.result().outcome is DONE
+    assert queued.written() == [job.id]
+    assert len(queued.tickets) == 1
+
+
+def test_calls_that_wait_too_long_for_a_busy_relay_are_to_be_sent_again_and_leave_its_group(
+    bed: ClusterBed, queued: QueuedRelay, monkeypatch: pytest.MonkeyPatch
+):
+    queued.reply_after_one_step(new())
+    with monkeypatch.context() as patch:
+        patch.setattr(relay_server, "WAIT_US", 0)
+        for job in news(relay_server.MAX_GROUP_CALLS):
+            body = msgspec.msgpack.encode(enqueue_request(bed, job))
+            assert queued.server.answer(body) == msgspec.msgpack.encode(BUSY)
+    queued.get_turn()
+    job = new()
+    assert queued.reply_after_one_step(job).outcome is DONE
+    assert queued.written() == [job.id]
+
+
+def test_busy_relay_does_not_hold_its_turn_without_calls(queued: QueuedRelay):
+    queued.reply_after_one_step(new())
+    queued.get_turn()
+    queued.server.step()
+    assert not queued.db.writer.is_queued
+
+
+def test_relay_is_not_busy_behind_a_long_transaction(queued: QueuedRelay):
+    queued.queue_moves = False
+    assert queued.reply_after_one_step(new()) == RelayReply(DECLINED)
+    assert not queued.db.writer.is_queued
+
+
+@pytest.mark.parametrize("fault", ["queue stands still", "replica lags", "node refuses writes"])
+def test_busy_relay_gives_up_its_place_and_declines(bed: ClusterBed, queued: QueuedRelay, fault: str):
+    assert queued.reply_after_one_step(new()) == BUSY
+    if fault == "queue stands still":
+        queued.queue_moves = False
+    elif fault == "replica lags":
+        queued.join = lambda ticket: QueuedRelay.join(queued, ticket)._replace(head=bed.log.head() + 100)
+    else:
+        lose_etcd(queued.db)
+
+    queued.server.step()
+
+    assert not queued.db.writer.is_queued
+    assert queued.reply_after_one_step(new()) == RelayReply(DECLINED)
+
+
+def test_caller_sends_its_call_again_while_the_relay_is_busy(bed: ClusterBed):
+    store, post = bed.store_on(db := bed.db()), bed.relay.post
+    db.contended_at = bed.clock.steady()
+    busy_until = bed.clock.steady() + 2 * CONTENTION_US
+
+    def busy_post(node: int, body: bytes) -> bytes:
+        bed.clock.advance(relay_server.WAIT_US)
+        return msgspec.msgpack.encode(BUSY) if bed.clock.steady() < busy_until else post(node, body)
+
+    bed.relay.post = busy_post
+    assert [put_new(store)] == job_ids(bed)
+    assert bed.relay.outcomes == [DONE]
+
+
+def test_caller_writes_its_call_itself_if_the_relay_stays_busy(bed: ClusterBed):
+    began_at = bed.clock.steady()
+    bed.relay.post = lambda *_: bed.clock.advance(SECOND) or msgspec.msgpack.encode(BUSY)
+    assert [put_new(bed.open())] == job_ids(bed)
+    assert bed.clock.steady() - began_at == MAX_BUSY_US

@@ -93,7 +93,7 @@ class RelayOutcome(StrEnum):
 
 
 class RelayReply(msgspec.Struct, frozen=True, array_like=True):
-    """The relay's reply. The other fields are set only if the call is done."""
+    """The relay's reply. `result` and `entry` are set only if the call is done."""
 
     outcome: RelayOutcome
     result: bytes = b""
@@ -101,8 +101,11 @@ class RelayReply(msgspec.Struct, frozen=True, array_like=True):
     entry: int = 0
     """The number of the log entry that has the call's changes, or else of the last entry that the call has read."""
     is_contended: bool = False
-    """True if the relay has lately written for another node than the caller's."""
+    """True if the relay has lately written for another node than the caller's, or waits behind other writers."""
+    is_busy: bool = False
+    """True if the relay keeps a place in the writer queue, so that sending the call again is faster than writing it."""
 
 
 DECLINED = RelayReply(RelayOutcome.DECLINED)
+BUSY = RelayReply(RelayOutcome.DECLINED, is_contended=True, is_busy=True)
 UNKNOWN = RelayReply(RelayOutcome.UNKNOWN)

@@ -41,6 +41,8 @@ from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, TurnResu
 REPLY_TIMEOUT_US = 2 * SECOND
 BYPASS_US = 10 * SECOND
 """How long a connection avoids a relay that has failed. Within that time, its own node notices a lasting failure."""
+MAX_BUSY_US = 10 * SECOND
+"""How long a call is sent again to a relay that is busy."""
 RELAY_KNOWN_US = 3 * SECOND
 """How long the node's word on who relays is good. A node of 0.7.0 leaves that field of the state file as it finds it."""
 CHANGEOVER_US = 500 * MS
@@ -147,13 +149,17 @@ class RelayClient:
         if db.in_long_transaction or db.cipher is not None:  # A node has none of the application's keys.
             return None
         self._void_lost_calls()
-        state = db.writer.node.state()
-        if state is None or not self._should_relay(state) or (body := self._encode(call)) is None:
-            return None
-        reply = self._send(state.relay, body)
-        if reply.is_contended and (now := db.clock.steady()) - state.contended_at > CONTENTION_US // 4:
-            db.writer.node.note_contention(now)
-        return None if reply.outcome is RelayOutcome.DECLINED else reply
+        deadline = db.clock.steady() + MAX_BUSY_US
+        while True:
+            state = db.writer.node.state()
+            if state is None or not self._should_relay(state) or (body := self._encode(call)) is None:
+                return None
+            reply = self._send(state.relay, body)
+            now = db.clock.steady()
+            if reply.is_contended and now - state.contended_at > CONTENTION_US // 4:
+                db.writer.node.note_contention(now)
+            if not reply.is_busy or now >= deadline:
+                return None if reply.outcome is RelayOutcome.DECLINED else reply
 
     def _should_relay(self, state: NodeState) -> bool:
         now = self._db.clock.steady()

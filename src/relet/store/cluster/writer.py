@@ -54,6 +54,8 @@ class Writer:
         self.node = node
         self._clock = SystemClock()
         self._ticket = WriterTicket(secret(9), 0)
+        self.queued_head = 0
+        """The number of the log's last entry when this writer last took or renewed its ticket."""
 
     @property
     def is_queued(self) -> bool:
@@ -95,6 +97,8 @@ class Writer:
         self._ticket = self._ticket._replace(hold_us=hold_us)
         answer = self.log.append(after.number, data, self._ticket)
         self._ticket = self._ticket._replace(join_revision=answer.join_revision if isinstance(answer, Queued) else 0)
+        if isinstance(answer, Queued):
+            self.queued_head = answer.head
         return answer
 
     def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> LoggedEntry | Queued:
@@ -142,6 +146,7 @@ class Writer:
         """
         queued = self._retry_until_reply(lambda: self.log.join(self._ticket._replace(hold_us=hold_us)))
         self._ticket = self._ticket._replace(join_revision=queued.join_revision)
+        self.queued_head = queued.head
         return queued
 
     def leave(self) -> None:
