@@ -111,7 +111,9 @@ def test_unit_of_manage_py_finds_the_same_settings_and_apps_in_a_later_release(t
     shell = Folder(site.current, PWD=str(site.current))
     shell.python("manage.py", "migrate", "--settings", "production")
     shell.python("manage.py", "relet", "enqueue", "billing.tasks.report", "--settings", "production")
-    unit = shell.python("manage.py", "relet", "up", "systemd", "--settings", "production").splitlines()
+    unit = shell.python("manage.py", "relet", "up", "systemd", "--user=jobs", "--settings=production").splitlines()
+    writable = [path for line in unit if line.startswith("ReadWritePaths=") for path in line.partition("=")[2].split()]
+    assert str(site.current.parent / "shared") in writable
     assignments = [shlex.split(line.partition("=")[2])[0] for line in unit if line.startswith("Environment=")]
     service = Folder(site.current, **dict(assignment.split("=", 1) for assignment in assignments))
 

@@ -35,7 +35,7 @@ def run_systemd(args: Namespace, out: Output) -> None:
     from relet.store.open import is_cluster
 
     folder = project_dir(Path.cwd()).resolve()
-    url = Settings.load().url
+    url = _store_url()
     if args.node and not is_cluster(url):
         raise CommandError(
             Exit.USAGE, "this project has no cluster.toml", "Next: relet cluster init, or leave out --node"
@@ -67,6 +67,14 @@ def run_systemd(args: Namespace, out: Output) -> None:
     if service.uses_runtime_folder and not args.node:
         runtime = RUNTIME_STATE_FOLDER.replace("%t", "/run" if args.user else "$XDG_RUNTIME_DIR")
         out.info(f"To see its processes: relet up status --folder {runtime.replace('%N', service.name)}")
+
+
+def _store_url() -> str:
+    """Return the URL of the workers' store. Under `manage.py`, only the App knows it, from `DATABASES`."""
+    from relet.cli.lookup import find_app
+
+    settings = Settings.load()
+    return find_app(settings).app.url if settings.app and "django" in sys.modules else settings.url
 
 
 def _relet_behind(link: ReleaseLink) -> list[str]:

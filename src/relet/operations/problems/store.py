@@ -85,9 +85,9 @@ def blocked_vacuum(snapshot: Snapshot) -> Problems:
         if blocker.is_standby
         else f"unless it is a backup or other work that you need, end it: select pg_terminate_backend({blocker.pid})"
     )
-    yield Problem(
-        Kind.VACUUM_BLOCKED, "", "warning", what, advice, blocker.since_at, "/health", quiet=True, advisory=True
-    )
+    # Runs are counted by the minute, so they can seem to have begun before the transaction.
+    since_at = max(blocker.since_at, snapshot.now - blocker.open_us) if blocker.open_us else blocker.since_at
+    yield Problem(Kind.VACUUM_BLOCKED, "", "warning", what, advice, since_at, "/health", quiet=True, advisory=True)
 
 
 def describe_session(session: TableLock | VacuumBlocker) -> str:
