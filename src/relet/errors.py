@@ -238,6 +238,13 @@ class Verdict(ReletError):
     """The base class of the exceptions that a task raises (or returns) to choose how its run ends, such as `Snooze`."""
 
 
+class Halted(BaseException):
+    """Raised inside a task with `executor="process"` to stop it, as after a timeout, a cancel or a deploy's grace period.
+
+    `except Exception` does not catch it, so clean up in a `finally` block. If you catch it, raise it again.
+    """
+
+
 class ReletWarning(UserWarning):
     """A warning about a problem that does not stop Relet from working.
 

@@ -17,6 +17,7 @@ LEFT_OUT = {
     "searchable": "It changes only how a job is found.",
     "version": "It matters only when the code changes. tests/work/flows/test_versions.py deploys it.",
     "executor": "The harness runs every job in the calling thread.",
+    "stall_timeout": "It ends a run through the code of `timeout`. See tests/crash/test_stalled_jobs.py.",
     "memory": "It needs a child process.",
     "cpu": "It needs a child process.",
     "breaker": "Breakers are applied by the consumer of a real worker, which the harness does not have.",

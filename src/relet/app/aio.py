@@ -20,7 +20,7 @@ from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
 from relet.runtime.threads import ThreadPoolExecutor
 from relet.store.connections.caller import caller_id, run_for_caller, run_in_own_thread
-from relet.store.connections.current import in_transaction
+from relet.store.connections.current import in_transaction, waiting_for_store
 from relet.store.db.call_timer import AWAITED_SINCE, CallKind, steady
 
 T = TypeVar("T")
@@ -77,7 +77,8 @@ class Threads:
         except RuntimeError:
             if future.cancel():
                 return verb()
-        return await asyncio.wrap_future(future)
+        with waiting_for_store():
+            return await asyncio.wrap_future(future)
 
     def close(self, *, wait: bool = True) -> None:
         """Shut down this process's thread pools."""

@@ -19,7 +19,7 @@ from relet.app.connect import ConnectionMixin
 from relet.errors import UsageError
 from relet.introspection.frames import is_called_by_pooled_generator
 from relet.store.connections.caller import begin_in_own_thread, end_in_own_thread
-from relet.store.connections.current import using_connection
+from relet.store.connections.current import using_connection, waiting_for_store
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.call_timer import start_timer
 from relet.store.external_tx.application import refuse_in_atomic_task
@@ -190,7 +190,7 @@ class AppTransaction:
         outer = self._app._shared_store.transaction
         with ExitStack() as closing:
             if outer is None:
-                with start_timer(self._app.settings.call_timeout_us):
+                with start_timer(self._app.settings.call_timeout_us), waiting_for_store():
                     store = closing.enter_context(self._app._shared_store.borrow())
                     transaction = store.begin()
             else:
@@ -219,7 +219,7 @@ class AppTransaction:
         assert transaction is not None, "The transaction is being ended, but it was never begun."
         if self._shared_connection is not None:
             self._shared_connection.finish()
-        with self._closing:
+        with self._closing, waiting_for_store():
             if error is not None:
                 transaction.roll_back()
                 return

@@ -154,6 +154,7 @@ def test_doctor_checks_that_the_configured_app_loads_and_its_tasks_have_timeouts
     (tmp_path / "tasks.py").write_text(
         "from relet import App\napp = App()\n"
         "@app.task(timeout='1m')\ndef a() -> None: ...\n@app.task\ndef b() -> None: ...\n"
+        "@app.task(stall_timeout='1m')\ndef c() -> None: ...\n"
     )
     found = {one["check"]: one for one in cli("doctor", "--json").json["findings"]}
     assert found["app"]["found"].startswith("tasks:app")

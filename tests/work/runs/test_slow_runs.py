@@ -311,3 +311,46 @@ def test_step_that_times_out_keeps_its_stack(rig):
         job = order.enqueue()
         t.run_until_idle()
         assert "in ask_the_bank" in rig.app.dead.get(job.id).stack
+
+
+def test_stall_timeout_counts_from_the_last_progress_and_not_while_the_store_is_awaited(rig: Rig):
+    def import_pages(ctx: Context):
+        rig.ask_the_bank()
+        ctx.raise_if_cancelled()
+
+    rig.start(import_pages, stall_timeout="1m")
+    rig.after(50)
+    rig.run.context.progress(1)
+    rig.after(50)
+    with rig.run.waiting_for_store():
+        with rig.run.waiting_for_store():
+            rig.after(600)
+        rig.after(600)
+    rig.after(9)
+    assert rig.run.stop is None
+
+    rig.after(1)
+    settle = rig.finish()
+    assert (settle.ended, settle.error) == (Ended.TIMEOUT, "stalled: it reported no progress for 1m")
+    assert "import_pages" in settle.stack
+
+
+def test_plain_function_that_returns_soon_after_a_stall_succeeds(rig: Rig):
+    rig.start(waiting_function(rig, "thread"), stall_timeout="1m")
+    rig.after(60)
+
+    assert rig.finish().to is State.SUCCEEDED
+    assert rig.events[0] == "job.timeout"
+
+
+def test_stall_timeout_of_a_continuous_routine_limits_each_call_but_not_the_pause_between(rig: Rig):
+    rig.start(waiting_function(rig, "thread"), stall_timeout="1m")
+    rig.run.pace = Pace(600 * SECOND)
+    rig.runner.end_pass(rig.run)
+    rig.after(600)
+    rig.runner.begin_pass(rig.run)
+    rig.after(59)
+    assert rig.run.stop is None
+
+    rig.after(1)
+    assert rig.run.stop.ended is Ended.TIMEOUT

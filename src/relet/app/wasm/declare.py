@@ -58,6 +58,8 @@ class WasmMixin(TaskMixin):
         Raises DefinitionError for an invalid declaration.
         """
         check_option_names("app.wasm()", TaskOptions, given)
+        if given.get("stall_timeout") is not None:
+            raise DefinitionError("app.wasm(): a module cannot report progress, so use timeout, not stall_timeout.")
         limits = _parse_limits(path, given.pop("memory", DEFAULT_MEMORY), fuel)
 
         def declare(stub: Callable[..., Any]) -> Any:

@@ -21,7 +21,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
-from relet.work.flows.tries import TIMED_OUT, StepTry
+from relet.work.flows.tries import StepTry
 from relet.work.runs.run import Run
 
 T = TypeVar("T")
@@ -255,14 +255,15 @@ class ThreadWaiter(Waiter):
     async def call(self, step: StepTry) -> Outcome:
         if step.registered.is_async:
             return with_awaited_result(step.call_on_loop)()
-        if step.timeout_s is None:
+        if not step.has_time_limit:
             return step.call()
         outcome = step.call_in_thread()
         try:
             for seconds in step.timeouts_s():
-                wait([outcome], seconds)
+                if wait([outcome], seconds).done:
+                    break
         finally:
-            timed_out = None if outcome.done() else step.abandon(TIMED_OUT)
+            timed_out = None if outcome.done() else step.abandon(step.timeout_stop)
         return timed_out or outcome.result()
 
     async def run_shielded(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:  # noqa: ARG002  it has no branches

@@ -71,6 +71,7 @@ def disown(run: Run) -> None:
     for name in ("note", "stream"):
         setattr(run, name, _discard_update)
     run.begin_effects = _refuse_transaction
+    run.stall = None
 
 
 @contextmanager
