@@ -105,10 +105,7 @@ class Channel:
             raise NotSent(f"cannot connect to {self._address}: {error}") from error
 
     def _is_open(self) -> bool:
-        """Return whether the connection can be reused.
-
-        An idle socket that is readable has been closed by the server.
-        """
+        """Return whether the connection can be reused. A readable idle socket has been closed by the server."""
         if self._http.sock is None or self._pid != os.getpid():
             return False
         poll = select.poll()

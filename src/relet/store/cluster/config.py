@@ -1,6 +1,4 @@
-"""Read and write `cluster.toml`, which holds the three node addresses, the id of the replicated log, and the key of the
-cluster's certificate authority.
-"""
+"""Read and write `cluster.toml`, which holds the three node addresses, the log's id and the certificate authority."""
 
 from __future__ import annotations
 
@@ -138,10 +136,7 @@ class Cluster:
         return f"cluster:///{self.file}?node={node}"
 
     def folder(self, node: int) -> NodeFolder:
-        """Return a node's data folder.
-
-        Its name includes the cluster's unique id, so that the data of two clusters cannot be mixed.
-        """
+        """Return a node's data folder. Its name includes the cluster's id, so that two clusters cannot mix data."""
         return NodeFolder(self.file.parent / Path(self.config.folder).expanduser() / f"{self.config.id}-{node}", node)
 
     def local_folder(self) -> NodeFolder:
@@ -150,10 +145,7 @@ class Cluster:
         return self.folder(self._node or (with_folder[0] if len(with_folder) == 1 else self.local_node()))
 
     def local_node(self) -> int:
-        """Return the number of the node that has this machine's address.
-
-        Raises SettingsError unless exactly one does.
-        """
+        """Return the number of the node with this machine's address. Raises SettingsError unless exactly one has it."""
         candidates = (self._node,) if self._node else NODES
         local_nodes = [node for node in candidates if self.addresses[node].is_local()]
         if not local_nodes:

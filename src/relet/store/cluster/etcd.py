@@ -1,7 +1,4 @@
-"""A client for the part of etcd's API that a cluster needs.
-
-It uses etcd's JSON gateway, which encodes bytes as base64 and integers as strings.
-"""
+"""A client for part of etcd's JSON gateway, which encodes bytes as base64 and integers as strings."""
 
 from __future__ import annotations
 
@@ -127,10 +124,7 @@ class Etcd:
         self._failures = 0
 
     def call(self, method: str, request: Request | None = None, timeout_us: int = 0) -> Reply:
-        """Send one request, such as `kv/range`.
-
-        The default timeout grows by a second for each megabyte of the request.
-        """
+        """Send one request, such as `kv/range`. The default timeout grows by a second for each megabyte sent."""
         body = msgspec.json.encode(request or {})
         timeout_us = timeout_us or TIMEOUTS_US[min(self._failures, len(TIMEOUTS_US) - 1)] + len(body)
         self._failures += 1

@@ -60,10 +60,7 @@ ones, one for every `MEAN_BYTES`. They push the large request out of memory soon
 
 
 def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
-    """Decode a log entry from its etcd value, fetching the pieces of a large entry that was split.
-
-    Raises Trimmed if etcd has already discarded those pieces.
-    """
+    """Decode a log entry, and fetch its parts if it was split. Raises Trimmed if etcd has discarded them."""
     data = pair.value
     if data[0] == SPLIT_FORMAT:
         reads: list[Request] = [{"key": key, "revision": pair.mod_revision - 1} for key in data[1:].split()]
@@ -84,10 +81,7 @@ def read_backlog(etcd: Etcd, after: int, last: int) -> Iterator[KeyValue]:
 
 
 def node_of(key: bytes) -> int:
-    """Return the node number in an etcd key of the form `PREFIX/NODE...`.
-
-    A node creates such keys to report its progress, or to show that it is waiting to write.
-    """
+    """Return the node number in the key of a report or a ticket, which has the form `PREFIX/NODE...`."""
     return int(key.split(b"/")[1])
 
 
@@ -135,11 +129,7 @@ class EtcdLog:
         return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
 
     def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
-        """Write an etcd key, but only if it is this node's turn to append to the cluster's replicated log.
-
-        It is this node's turn if the log still ends at entry number `after`, and no other node is waiting ahead of it.
-        Otherwise, the key is not written and this node joins the queue of waiting nodes.
-        """
+        """Write a key if the log still ends at entry `after` and no other node is ahead. Otherwise join the queue."""
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
         reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))
@@ -195,10 +185,7 @@ KEEP_BYTES = 256 * 2**20
 A node that falls further behind must download the whole database.
 """
 FULL_BYTES = 2**30
-"""The size of the cluster's replicated log at which writes are refused, if no old entries can be deleted.
-
-This is well below etcd's own quota.
-"""
+"""The size of the log at which writes are refused, if it cannot be trimmed. This is well below etcd's own quota."""
 
 _REPORT_PREFIX = b"node/"
 
@@ -208,10 +195,7 @@ class NodeReport(msgspec.Struct, frozen=True):
 
     number: int
     revision: int
-    """How far the node has saved the replicated log to disk, as an etcd revision.
-
-    The field `number` gives the same position as a log entry number.
-    """
+    """How far the node has saved the log to disk, as an etcd revision. `number` is the same as an entry number."""
     now: int = 0
     """The node's wall-clock time when it wrote the report. Older versions of Relet compare their clocks with it."""
     schema: int = 0

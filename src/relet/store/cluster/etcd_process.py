@@ -44,8 +44,6 @@ _EXIT_CAUSES = {
 
 
 class EtcdExit(NamedTuple):
-    """The reason why etcd exited."""
-
     kind: Obstacle
     cause: str
 
@@ -143,10 +141,7 @@ class EtcdProcess:
         return self._process.poll() is None
 
     def stop(self) -> EtcdExit:
-        """Stop etcd, and return why it exited.
-
-        It gets 3 seconds to hand over leadership before it is killed.
-        """
+        """Stop etcd, and return why it exited. It gets 3 seconds to hand over leadership before it is killed."""
         with self._process as process:
             process.terminate()
             with suppress(subprocess.TimeoutExpired):

@@ -21,10 +21,7 @@ _BARRIER_BYTES = 8
 _OBSTACLE_BYTES = 2_000
 _FORMAT_BYTES = 1
 _TIME_BYTES = 8
-"""The size in bytes of a timestamp in the file through which a cluster node publishes its state.
-
-All fields of that file have a fixed size and are overwritten in place, which works on a full disk too.
-"""
+"""All fields of the state file have a fixed size and are overwritten in place, which works on a full disk too."""
 _FORMAT_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES
 _NODE_HEALTHY_OFFSET = _FORMAT_OFFSET + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
@@ -44,10 +41,7 @@ class NodeState(NamedTuple):
     write if its number is below `barrier`, because no writer from another node is then ahead of it.
     """
     obstacle: str = ""
-    """The reason why the node refuses writes, or empty if it accepts them.
-
-    Messages show it after the node's name, as in "node 2 sees no majority".
-    """
+    """Why the node refuses writes, or empty if it accepts them. It follows the node's name in messages."""
     is_full: bool = False
     """True if the node refuses writes because its disk or the cluster's replicated log is full."""
     format: int = 0
@@ -97,10 +91,7 @@ class NodeFolder:
         (self.path / ".gitignore").write_text("*\n")
 
     def state(self) -> NodeState | None:
-        """Read the node's state, or return None if the node is not running.
-
-        A running node process holds a lock on the state file until it exits.
-        """
+        """Read the node's state, or return None if no running node holds the lock on the state file."""
         with suppress(OSError), self._state_file.open("rb", buffering=0) as file:
             if not _try_lock(file.fileno(), fcntl.LOCK_SH):
                 return _decode_state(file.read(_STATE_BYTES))
@@ -154,10 +145,7 @@ class NodeFolder:
 
 
 class StateWriter:
-    """Updates the file through which a running node tells other processes on its machine whether they may write.
-
-    `NodeState` and `HealthyTimes` describe the file's fields.
-    """
+    """Updates the state file, whose fields `NodeState` and `HealthyTimes` describe."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor

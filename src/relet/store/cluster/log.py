@@ -15,28 +15,20 @@ from relet.errors import SchemaMismatch, StoreUnavailable, Unstorable
 REPLAY_FORMAT = 2
 """The first version of the replication log's format in which an entry can hold SQL statements as well as rows."""
 SPLIT_FORMAT = 3
-"""The version of the log entry format that allows a large entry to be stored in several parts.
-
-The field `Entry.compare_counters` was added in the same version.
-"""
+"""The first entry format that allows a large entry to be stored in parts, and has `Entry.compare_counters`."""
 FORMAT = SPLIT_FORMAT
 """The newest log entry format that this version can read. Each entry is written in the oldest format that fits it."""
 
 PART_BYTES = 1_000_000
 """The size above which an entry is stored in parts, because etcd is designed for small values."""
 MAX_ENTRY_BYTES = 8_000_000
-"""The maximum size of a log entry that is not split.
-
-etcd accepts larger values, but then cannot read its own write-ahead log.
-"""
+"""The maximum size of an unsplit entry. etcd accepts larger values, but then cannot read its own write-ahead log."""
 MAX_SPLIT_ENTRY_BYTES = 64_000_000
 """The maximum size of a log entry that is split into pieces. All other writes wait while the pieces are sent."""
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True):
-    """A SQL statement that is replicated as text and executed by every node, with the number of rows that it must
-    change.
-    """
+    """A statement that every node executes itself, with the number of rows that it must change."""
 
     sql: str
     values: tuple[Any, ...]
@@ -148,12 +140,10 @@ class Log(Protocol):
     """One writer's connection to the replicated log. Every call is linearizable, and may raise NoAnswer."""
 
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
-        """Try to append an entry to the cluster's replicated log, directly after the entry with the number `after`.
+        """Try to append an entry directly after the entry with the number `after`. A success gives up the ticket.
 
-        If another node has appended first or is waiting to do so, nothing is appended. This node then joins a waiting
-        list, and the result is `Queued`. Try again only when this node is first on the list (see `NodeState.barrier`).
-
-        The node leaves the waiting list when its append succeeds.
+        If another node has appended first or is waiting to do so, nothing is appended. The writer then joins the queue,
+        and the result is `Queued`. Try again only when this node is first in the queue (see `NodeState.barrier`).
         """
         ...
 
@@ -162,10 +152,7 @@ class Log(Protocol):
         ...
 
     def entry_after(self, revision: int) -> LoggedEntry:
-        """Return the first entry that was added to the replicated log after this etcd revision.
-
-        Call this only if you know that an entry was added. Raises Trimmed if the entry has since been deleted.
-        """
+        """Return the first entry after this etcd revision, which must exist. Raises Trimmed if it has been deleted."""
         ...
 
     def join(self, ticket: WriterTicket) -> Queued:

@@ -42,10 +42,7 @@ class NumberTaken(Exception):
 
 
 def plan(file: Path, addresses: Sequence[str], folder: str, node: int | None = None) -> Cluster:
-    """Return the configuration of a new cluster with a fresh id and key, without writing anything.
-
-    Raises SettingsError if the addresses are invalid.
-    """
+    """Return a new cluster with a fresh id and key, but write nothing. Raises SettingsError for invalid addresses."""
     if len(addresses) != len(NODES):
         raise SettingsError(f"A cluster has three nodes, not {len(addresses)}. Specify three addresses.")
     one, two, three = parsed = [NodeAddress.parse(address) for address in addresses]

@@ -42,10 +42,7 @@ Activity = Mapping[int, tuple[int, int]]
 
 
 def read_cluster_status(url: str) -> NodeStatusReport:
-    """Query all nodes and return the cluster's status.
-
-    Works on any machine with `cluster.toml`. Raises SettingsError.
-    """
+    """Query all nodes for the cluster's status. Works on any machine with `cluster.toml`. Raises SettingsError."""
     cluster = locate(url)
     now = SystemClock().now()
     replies = poll_nodes(cluster, client_tls_context(cluster))
@@ -58,10 +55,7 @@ def read_cluster_status(url: str) -> NodeStatusReport:
 def build_status_report(
     cluster: Cluster, responding: Statuses, work: Activity, today: date, foreign: Sequence[int] = ()
 ) -> NodeStatusReport:
-    """Build the cluster's status report from the statuses of the nodes that replied.
-
-    `foreign` lists the nodes at whose address a node of another cluster responded.
-    """
+    """Build the report from the nodes' replies. `foreign` lists the nodes at whose address another cluster replied."""
     # Without a majority there is no leader, although a node may take a second or two to stop reporting itself as one.
     if len(responding) < MAJORITY:
         responding = {node: replace(status, is_leader=False) for node, status in responding.items()}
@@ -122,10 +116,7 @@ def _row(cluster: Cluster, node: int, status: NodeStatus | None, problem: str, w
 
 
 def _read_activity(cluster: Cluster, responding: Statuses, now: int) -> Activity:
-    """Count each node's workers and recent jobs in a local replica.
-
-    The result is empty if no node runs on this machine.
-    """
+    """Count each node's workers and recent jobs in a local replica. The result is empty if no node runs here."""
     for node in responding:
         with suppress(SettingsError, StoreError):
             with closing(open_connection(cluster, cluster.folder(node), SystemClock())) as db, db.read() as tx:
@@ -149,10 +140,7 @@ _START_NODE = "Start node {node} with `relet up`, or check the network if it is 
 
 @unique
 class Advice(Enum):
-    """The advice that `relet cluster health` prints for failures that it finds by comparing all nodes.
-
-    Advice for failures that a node can detect by itself is in `obstacles.py`.
-    """
+    """Advice for failures that show when all nodes are compared. `obstacles.py` covers those that one node detects."""
 
     ADDRESS_DIFFERS = "Node {node} joined the cluster as {joined}, but {file} says {address}."
     ONE_NODE_MOVED = (
@@ -184,10 +172,7 @@ class Advice(Enum):
     )
 
     def text(self, cluster: Cluster, node: int = NODES[0], **fields: object) -> str:
-        """Return this troubleshooting message with the cluster's details, such as addresses and paths, filled in.
-
-        `node` is the node that has failed, or the one to restore from.
-        """
+        """Fill in the cluster's addresses and paths. `node` is the node that has failed, or the one to restore from."""
         return self.value.format(
             node=node,
             address=cluster.addresses[node],

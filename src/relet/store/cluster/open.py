@@ -26,10 +26,7 @@ from relet.store.sqlite.migrate import intact_version
 
 class _WatchedReplica(WatchedFile):
     def prepare_reopening(self, unfinished_jobs: int) -> None:
-        """Do nothing. A plain SQLite store warns here that its file was deleted, but a cluster node loses no jobs.
-
-        The node downloads a new copy of the database.
-        """
+        """Do not warn of lost jobs as a plain SQLite store does, because the node downloads a deleted replica again."""
 
 
 def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterStore:
@@ -53,10 +50,7 @@ def local_connection(cluster: Cluster) -> closing[ClusterDbConnection]:
 
 
 def open_connection(cluster: Cluster, node: NodeFolder, clock: Clock, url: str = "") -> ClusterDbConnection:
-    """Return a connection to a node's replica, which opens the file at first use.
-
-    Raises StoreUnavailable if the node has never run.
-    """
+    """Return a connection that opens the replica at first use. Raises StoreUnavailable if the node has never run."""
 
     def open_copy() -> Driver:
         if not node.replica.exists():

@@ -53,10 +53,7 @@ class _TracedStatement(NamedTuple):
 
 
 class ChangeRecorder:
-    """Records the changes made on one SQLite connection, so that they can be sent to the cluster's other nodes.
-
-    It also blocks the local commit of any transaction whose changes are not in the replicated log.
-    """
+    """Records the changes on one SQLite connection, and blocks their commit until they are in the replicated log."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -72,39 +69,28 @@ class ChangeRecorder:
         self._script: Sequence[str] = ()
         self._earlier: list[bytes | Replayed] = []
         self._replays: bool | None = False
-        """Whether the other nodes may execute this transaction's bulk writes themselves, instead of receiving the rows.
+        """Whether this transaction's statements may be replayed, or None until the first replayable one has checked.
 
-        Executing the SQL is faster. But it is unsafe if a trigger could fire, because the trigger might write different
-        values on each node. None means that the triggers have not been checked yet, which happens at the first bulk
-        write.
+        Replaying is unsafe if a trigger could fire, because the trigger might write different values on each node.
         """
         self._running: tuple[str, Any, int] | None = None
-        """The running statement, as (SQL, parameters, the connection's count of changed rows before it started).
-
-        This is set only for a statement that is replicated to the other nodes as SQL text rather than as changed rows.
-        """
+        """The running statement if it is replayed, as (SQL, parameters, the count of changed rows before it began)."""
         self.may_commit = False
         replica.raw.set_commit_hook(self._guard_commit)
         # Forbid `pragma writable_schema`, because schema changes made that way would not be replicated.
         replica.raw.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
 
     def _guard_commit(self) -> bool:
-        """Reject a local commit whose changes are not in the cluster's replication log yet.
-
-        This is SQLite's commit hook, so raising an exception turns the commit into a rollback.
-        """
+        """Turn a commit into a rollback, by raising in SQLite's commit hook, if its changes are not in the log yet."""
         if not self.may_commit:
             raise UsageError(ENDED_EARLY)
         return False
 
     @contextmanager
     def recording(self, *, replays: bool) -> Generator[None]:
-        """Record the database changes made in the `with` block, so that they can be sent to the cluster's other nodes.
+        """Record the changes made in the block, which must be entered at the start of a transaction.
 
-        Enter the block at the start of a transaction.
-
-        Normally the changed rows are recorded. With `replays`, a bulk write may be recorded as a SQL statement for the
-        other nodes to execute. Older versions of Relet cannot read such statements, so pass True only if every node
+        `replays` allows replayed statements. Older versions of Relet cannot read them, so pass True only if every node
         can.
         """
         raw = self.replica.raw
@@ -192,10 +178,7 @@ class ChangeRecorder:
         self._running = sql, values, self.replica.raw.total_changes()
 
     def _end_replayed(self) -> None:
-        """Record the SQL text of the statement that just ran, so that other nodes execute it too.
-
-        A statement that failed or changed no rows is not recorded.
-        """
+        """Record the replayed statement that just ran, unless it failed or changed no rows."""
         if self._running is not None:
             (sql, values, before), self._running = self._running, None
             self._session.enabled = True

@@ -84,10 +84,7 @@ def connect(file: Path) -> ApswDriver:
 
 
 class Replica:
-    """Operations on a replica through one SQLite connection.
-
-    Methods raise apsw's errors unless documented otherwise.
-    """
+    """Operations on a replica through one SQLite connection. They raise apsw's errors unless documented otherwise."""
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
@@ -121,10 +118,7 @@ class Replica:
         return Position(*self._sql.all("copy_position")[0])
 
     def advance(self, to: LoggedEntry, layout: int) -> None:
-        """Record that this database has applied the cluster's replicated log up to the entry `to`.
-
-        Call this in the transaction that applies the entry.
-        """
+        """Record that the log has been applied up to the entry `to`. Call this in the transaction that applies it."""
         self._sql.run("copy_advance", number=to.number, revision=to.revision, layout=layout)
 
     def cookie(self) -> int:
@@ -198,10 +192,7 @@ class Replica:
                 apsw.Changeset.apply(part, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12
 
     def fires_triggers(self) -> bool:
-        """Return whether a trigger makes it unsafe to replicate statements by executing their SQL on every node.
-
-        A trigger's writes may depend on time or randomness, and so differ between nodes.
-        """
+        """Return whether a trigger makes replayed statements unsafe, since its writes may differ between nodes."""
         # This uses a new cursor, because the driver's cursor may be in use.
         found = self.raw.execute(self._sql.sql("copy_replay_triggers"))
         return bool(found.fetchall())
@@ -274,10 +265,9 @@ def read_counters(driver: Driver) -> Counters:
 
 
 def counter_statements(driver: Driver, before: Counters, *, removed_table: bool) -> list[str]:
-    """Return the SQL that other nodes must run to keep their SQLite counters in sync with this node.
+    """Return the SQL that repeats this transaction's changes to the `Counters` on the other nodes.
 
-    The counters are `pragma user_version` and the `autoincrement` sequences. `before` holds their values from before
-    this transaction. Raises UsageError if the transaction has changed `pragma application_id`.
+    `before` holds the values from before the transaction. Raises UsageError if `application_id` has changed.
     """
     after = read_counters(driver)
     if after.application_id != before.application_id:

@@ -1,7 +1,4 @@
-"""Append transactions to the cluster's replicated log.
-
-This includes waiting while other nodes write, and finding out whether an append succeeded when its reply was lost.
-"""
+"""Append transactions to the cluster's replicated log, wait for other writers, and recover from lost replies."""
 
 from __future__ import annotations
 
@@ -90,10 +87,7 @@ class Writer:
         return self._retry_until_reply(self.log.head)
 
     def append(self, after: Position, data: bytes, hold_us: int) -> LoggedEntry | Queued:
-        """Try once to append an entry to the replicated log.
-
-        If this raises NoAnswer, the outcome is unknown, and the caller must find it out with `resolve`.
-        """
+        """Try once to append an entry. After NoAnswer, the caller must find out the outcome with `resolve`."""
         self._ticket = self._ticket._replace(hold_us=hold_us)
         answer = self.log.append(after.number, data, self._ticket)
         self._ticket = self._ticket._replace(join_revision=answer.join_revision if isinstance(answer, Queued) else 0)
@@ -139,21 +133,14 @@ class Writer:
             ) from error
 
     def join(self, hold_us: int) -> Queued:
-        """Join the waiting list for the cluster-wide write lock. The list is kept in etcd.
-
-        Returns this writer's place in the list (an etcd revision), and the number of the newest entry in the replicated
-        log.
-        """
+        """Take a ticket in the writer queue."""
         queued = self._retry_until_reply(lambda: self.log.join(self._ticket._replace(hold_us=hold_us)))
         self._ticket = self._ticket._replace(join_revision=queued.join_revision)
         self.queued_head = queued.head
         return queued
 
     def leave(self) -> None:
-        """Withdraw this writer's request for the cluster-wide write lock, if it has made one.
-
-        If etcd does not answer, the cluster's nodes clean up the request later.
-        """
+        """Give up this writer's ticket, if it has one. If etcd does not answer, the nodes remove the ticket later."""
         if self._ticket.join_revision:
             left, self._ticket = self._ticket, WriterTicket(secret(9), 0)
             with suppress(NoAnswer):

@@ -146,10 +146,7 @@ def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
 INSPECT_US = 5 * SECOND
 SHRINK_TIMEOUT_US = 5 * MINUTE
 MAX_QUOTA_SHARE = 0.75
-"""The fraction of etcd's storage quota to which its file must shrink before the out-of-space alarm is cleared.
-
-The margin keeps the alarm from returning at once.
-"""
+"""The space alarm is cleared only once etcd's file fits this share of its quota, so that it does not return at once."""
 
 
 class _Peer(msgspec.Struct, frozen=True, rename={"urls": "peerURLs"}):
@@ -163,8 +160,6 @@ class EtcdMaintenance:
     """Records etcd's versions and members, and frees its space.
 
     This runs in its own thread, because shrinking etcd's file can take minutes.
-
-    If etcd runs out of space, this frees space and clears etcd's alarm.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -201,10 +196,7 @@ class EtcdMaintenance:
                 self._saved = versions
 
     def _recover_space(self) -> None:
-        """Recover from etcd's out-of-space alarm, by trimming the log and shrinking this node's etcd file.
-
-        The alarm is cleared once every running member has room.
-        """
+        """Trim the log and shrink this node's etcd file. Clear the space alarm once every running member has room."""
         node = self._node
         statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others) | {node.number: node.status}
         # Nodes normally report their replication progress through etcd, but etcd is out of space. Ask them directly.
@@ -224,10 +216,7 @@ class EtcdMaintenance:
             self._clear_space_alarms()
 
     def _shrink_file(self) -> None:
-        """Defragment etcd's file, and set the earliest time for doing so again.
-
-        Defragmenting blocks etcd, so the calls are spaced out to take at most 10% of the time.
-        """
+        """Defragment etcd's file. That blocks etcd, so the calls are spaced out to take at most 10% of the time."""
         clock = self._node.clock
         began_at = clock.steady()
         with suppress(NoAnswer):

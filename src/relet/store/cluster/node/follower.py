@@ -1,7 +1,4 @@
-"""Keep this node's copy of the database (its replica) up to date, by applying the other nodes' writes.
-
-A copy that can no longer be updated is replaced.
-"""
+"""Keep this node's replica up to date by applying the log, and replace a replica that can no longer be updated."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ _FILE_SUFFIXES = ("-wal", "-shm", "")
 
 
 class Follower:
-    """Applies the writes in the cluster's replication log to this node's database. Each machine runs exactly one."""
+    """Applies the log to this node's replica. Each machine runs exactly one."""
 
     def __init__(self, node: NodeContext, writer_queue: WriterQueue) -> None:
         self._node = node
@@ -53,10 +50,7 @@ class Follower:
         self._watch_timeout_us = WATCH_TIMEOUT_US
 
     def step(self) -> None:
-        """Apply the cluster's new writes to this node's database, until etcd's stream of changes ends.
-
-        Raises NoAnswer if etcd does not reply.
-        """
+        """Apply new log entries until etcd's stream of changes ends. Raises NoAnswer if etcd does not reply."""
         node = self._node
         if not has_etcd_data(node.folder):  # The node has not joined the cluster yet.
             return
@@ -118,11 +112,7 @@ class Follower:
                 raise
 
     def _apply_backlog(self, replica: Replica) -> Position:
-        """Let this node's database catch up with the replicated log, by reading the missed entries in small pages.
-
-        This stops when only a few entries remain, which the caller then receives through an etcd watch. Returns how far
-        the database has applied the log.
-        """
+        """Apply missed entries in small pages, and return the new position. The last few are left to an etcd watch."""
         while True:
             heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
             position = replica.position()
@@ -133,11 +123,7 @@ class Follower:
                 self._node.update_status(applied=pair.version)
 
     def _apply_events(self, replica: Replica, events: Sequence[KeyEvent]) -> bool:
-        """Apply the updates that etcd has sent: new entries of the replicated log, and changes in who is waiting to
-        write.
-
-        Returns False if a log entry is missing from the updates.
-        """
+        """Apply new log entries and changes to the writer queue. Return False if an entry is missing from `events`."""
         for event in events:
             if event.kv.key != LOG_KEY:
                 self._writer_queue.apply_event(event)
@@ -150,10 +136,7 @@ class Follower:
         return True
 
     def _apply(self, replica: Replica, pair: KeyValue) -> None:
-        """Apply one entry of the cluster's replicated log to this node's database. Retry while the database is locked.
-
-        If a process on this node wrote the entry, that process may commit the changes first. The entry is then skipped.
-        """
+        """Apply one log entry, unless its local writer has committed it first. Retry while the replica is locked."""
         if replica.position().number >= pair.version:
             return
         logged_entry = load_entry(self._history, pair)

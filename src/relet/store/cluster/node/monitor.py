@@ -28,15 +28,11 @@ from relet.store.cluster.peers import STATUS_TIMEOUT_US, fetch_statuses
 from relet.store.sqlite.driver import ApswDriver
 
 ELECTION_GRACE_US = 5 * SECOND
-"""How long writes keep waiting after etcd has stopped replying. This is long enough for a leader election.
-
-After that time, writes are refused at once.
-"""
+"""How long writes wait for a leader election after etcd has stopped replying. Later ones are refused at once."""
 MAX_UNLOCKED_CHECKS = 4
 """After this many checks find the database unlocked, the process whose turn it is to write is presumed dead.
 
-Processes take turns to write to the cluster, and a live one locks the database as soon as its turn comes. A dead one is
-removed from the queue, so that the next process gets its turn.
+A live process locks the database as soon as its turn comes.
 """
 
 
@@ -44,10 +40,7 @@ removed from the queue, so that the next process gets its turn.
 
 
 class Monitor:
-    """Checks about twice a second that this node can reach a majority of the cluster's nodes.
-
-    It also keeps a stuck process from blocking the writes of the others. Each call of `step` is one check.
-    """
+    """Checks about twice a second that this node can reach a majority, and that no stuck writer blocks the others."""
 
     def __init__(self, node: NodeContext, writer_queue: WriterQueue) -> None:
         self._node = node
@@ -129,11 +122,7 @@ class Monitor:
         self._role = role
 
     def _remove_stale_tickets(self, holder: FrontNode) -> None:
-        """Keep a stuck node from blocking the writes of the whole cluster.
-
-        Only one node writes at a time, while the others wait in a queue. `holder` is the node at the front. It is
-        removed from the queue if it has taken too long, if it is unreachable, or if its writing process has died.
-        """
+        """Remove the front node from the queue if it has taken too long, is unreachable, or its writer has died."""
         is_wanted = self._is_turn_in_use if holder.node == self._node.number else self._is_node_reachable
         if not holder.held_us or (holder.held_us <= holder.allowed_us and is_wanted(holder)):
             return
@@ -142,11 +131,7 @@ class Monitor:
             self._etcd.transact(delete(ticket.key), when=[same_ticket])
 
     def _is_turn_in_use(self, holder: FrontNode) -> bool:
-        """Guess whether the local process whose turn it is to write is still alive.
-
-        The processes of a cluster take turns to write. A live process locks the database as soon as its turn begins. If
-        several calls find the database unlocked, the process is presumed dead.
-        """
+        """Guess whether the local process whose turn it is to write is still alive. See `MAX_UNLOCKED_CHECKS`."""
         join_revision = holder.tickets[0].create_revision
         with suppress(apsw.Error), closing(ApswDriver(f"{self._node.folder.replica.as_uri()}?mode=rw")) as driver:
             driver.execute("begin immediate; rollback")
@@ -213,11 +198,7 @@ class ClockWatch:
 
 
 class ClockCheck:
-    """Checks regularly that this node's clock agrees with the clocks of the other nodes.
-
-    Until another node has confirmed the time, the check runs on every call of `step()`. After that, it runs once every
-    `COMPARE_US` microseconds.
-    """
+    """Compares the clocks at every `step()` until another node has confirmed ours, and then every `COMPARE_US`."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node

@@ -1,7 +1,4 @@
-"""The state that the threads of a node process share.
-
-It consists of the node's identity, its status, its reasons to refuse writes and its copy of the writers' queue.
-"""
+"""The state that the threads of a node process share, including its status and its copy of the writer queue."""
 
 from __future__ import annotations
 
@@ -38,15 +35,9 @@ class NodeContext:
         self.tls = tls_context(folder)
         self.status = NodeStatus(obstacle=NODE_STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
-        """Keeps two threads from updating this node's progress report in etcd at the same time.
-
-        One thread regularly reports how up to date the node's database is. Another deletes that report before it
-        replaces the database. Without the lock, the first thread could publish the old report again.
-        """
+        """Keeps the periodic task from publishing the old progress report again while the replica is being replaced."""
         self.outvoted = Event()
-        """Set when this node's copy of the database must be replaced, because the other two nodes agree on different
-        data.
-        """
+        """Set when the replica must be replaced, because the other two nodes agree on different data."""
         self.peer_statuses: Mapping[int, NodeStatus] = {}
         """The statuses of the other nodes that answered the last check of the clock."""
         self._emit = emit
@@ -64,7 +55,6 @@ class NodeContext:
         self._emit(event, **fields)
 
     def update_status(self, **fields: object) -> None:
-        """Replace the given fields of `status`."""
         with self._lock:
             self.status = replace(self.status, **fields)
 
@@ -76,10 +66,7 @@ class NodeContext:
         self.set_obstacles({kind: text})
 
     def set_etcd_obstacle(self, kind: Obstacle = Obstacle.JOINING, text: str = "") -> None:
-        """Record why this node's etcd cannot take part in the cluster, replacing any earlier reason.
-
-        Call this without arguments once the problem is gone.
-        """
+        """Replace the reason why this node's etcd cannot take part in the cluster. Pass no arguments to clear it."""
         self.set_obstacles({other: "" for other in Obstacle if other.prevents_etcd_start} | {kind: text})
 
     def set_obstacles(self, texts: Mapping[Obstacle, str]) -> None:
@@ -125,22 +112,15 @@ class WriterQueue:
         self._tickets: dict[bytes, KeyValue] = {}
         self._revision = 0
         self._front = (0, 0)
-        """Identifies the first process in the write queue, in order to measure how long it keeps the others waiting.
-
-        The pair is (the process's ticket number, the time at which this node first saw it at the front).
-        """
+        """The first ticket's number, and the time at which this node first saw it at the front."""
 
     def reset(self, tickets: Iterable[KeyValue], revision: int) -> None:
-        """Reload the list of processes that are waiting to write to the cluster.
-
-        `tickets` has one etcd key for each process. `revision` is the etcd revision at which the keys were read.
-        """
+        """Replace the queue with the tickets that were read from etcd at `revision`."""
         with self._lock:
             self._tickets = {ticket.key: ticket for ticket in tickets}
             self._revision = revision
 
     def apply_event(self, event: KeyEvent) -> None:
-        """Update the local list of processes that wait to write to the cluster, after etcd reports a change to it."""
         with self._lock:
             if event.kv.mod_revision <= self._revision:
                 return
