@@ -29,7 +29,6 @@ def caller_id() -> int:
 
 
 def in_async_task() -> bool:
-    """Return whether the current code runs in an asyncio task."""
     return _current_task() is not None
 
 
@@ -47,18 +46,12 @@ def loop_runs_here() -> bool:
 
 
 def act_for(caller: int) -> None:
-    """Make `caller_id` return `caller` in the current context.
-
-    A helper thread uses this when it makes store calls for a waiting thread or async task.
-    """
+    """Make `caller_id` return `caller` in the current context, for a helper thread that makes that caller's calls."""
     _ACTING_FOR.set(caller)
 
 
 def _current_task() -> object | None:
-    """Return the current asyncio task, or None.
-
-    Does not import asyncio, because that takes longer than a typical job.
-    """
+    """Return the current asyncio task, or None. Importing asyncio is avoided, as it takes longer than a typical job."""
     if "asyncio" not in sys.modules:
         return None
     import asyncio

@@ -270,10 +270,7 @@ RETRY_LIMIT_US = REPLY_TIMEOUT_US + RECONNECT_WINDOW_US
 
 
 class EnqueueRequest:
-    """One caller's enqueue request while it waits to be committed together with others.
-
-    It later holds the result or error.
-    """
+    """One caller's enqueue, which waits to be committed together with others and then holds the result or error."""
 
     __slots__ = (
         "_result",
@@ -481,10 +478,7 @@ def _retry_after_lost_reply(
 
 
 def _unknown_outcome_error(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> OutcomeUnknown:
-    """Build the error for an enqueue that may or may not have been committed.
-
-    The message warns that enqueuing again could create duplicate jobs.
-    """
+    """Build the error for an enqueue that may have been committed, which warns that a retry could create duplicates."""
     if not jobs:
         return OutcomeUnknown(
             f"The empty batch {UUID(bytes=batches[0].id)} may or may not have been created, because the store's reply "

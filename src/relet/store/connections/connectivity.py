@@ -24,10 +24,7 @@ RETRY_US = 6 * SECOND
 Two failures that are at most this far apart are counted as one period of unavailability.
 """
 MAX_OUTAGE_PERIODS = 100
-"""The most periods of store downtime that are kept in memory.
-
-A limit is needed because the list is emptied only when it is read, and some processes never read it.
-"""
+"""The most outages that are kept in memory. Only reading the list empties it, and some processes never read it."""
 
 _FAIL_FAST: ContextVar[bool] = ContextVar("relet_prompt", default=False)
 IS_WORKER_THREAD: ContextVar[bool] = ContextVar("relet_worker_thread", default=False)
@@ -75,26 +72,16 @@ class ReconnectWindow:
 
 
 class Connectivity:
-    """Emits events when the store becomes unreachable and when it is back. Thread-safe.
-
-    Callers report each failed and each successful store call to this object.
-    """
+    """Is told of every store call, and emits events when the store becomes unreachable or is back. Thread-safe."""
 
     def __init__(self, clock: Clock, emit: Emitter) -> None:
         self._clock = clock
         self._emit = emit
         self._lock = Lock()
         self._last_emitted: dict[str, tuple[int, int]] = {}
-        """Limits events such as "store.unavailable" to one per second.
-
-        Maps each event name to (when it was last emitted, the number of unreported failures since then).
-        """
+        """For each event name, when it was last emitted and the number of unreported failures since then."""
         self.failure_count = 0
-        """The number of failed store calls so far.
-
-        Read this before a store call, and pass the value to `record_success` afterwards. That method reports the store
-        as recovered only if no other call has failed in between.
-        """
+        """The number of failed store calls so far. Read it before a store call, and pass it to `record_success`."""
         self._unreachable_since: int | None = None
         """The time at which the current outage was first reported, or None if no outage has been reported."""
         self._was_contended = False
@@ -102,10 +89,7 @@ class Connectivity:
         self._outage_periods: list[tuple[int, int]] = []
         """The periods of database downtime that have begun or grown since `take_outages` was last called."""
         self._latest_period: tuple[int, int] | None = None
-        """The start and end times of the most recent database outage.
-
-        They are kept even after `take_outages()` has returned this outage, because another failure may still extend it.
-        """
+        """The start and end of the latest outage. It outlasts `take_outages()`, because a failure may extend it."""
 
     def record_failure(self, error: BaseException, called_at: int | None = None) -> bool:
         """Record a failed store call, and return True if `error` means that the store was unavailable.

@@ -198,10 +198,7 @@ class ConnectionLender:
             store.raise_if_caller_holds_lock()
 
     def begin_savepoint(self, thread: int) -> None:
-        """Record that `thread` has opened a savepoint.
-
-        Other callers wait until it ends, because a rollback of the savepoint would undo their writes too.
-        """
+        """Make other callers wait while `thread` has a savepoint open, because its rollback would undo their writes."""
         self._savepoint = thread, Condition(self.lock)
 
     def end_savepoint(self) -> None:

@@ -47,9 +47,7 @@ class WatchedConnection(Protocol):
         """
         ...
 
-    def close(self) -> None:
-        """Close the connection."""
-        ...
+    def close(self) -> None: ...
 
 
 class _Unopened:
@@ -108,7 +106,6 @@ class OpenTransactions:
             self.end(unopened)
 
     def end(self, connection: WatchedConnection) -> None:
-        """Record that the connection's transaction has ended."""
         self._owner_threads.pop(connection, None)
 
     def take_over(self, connection: WatchedConnection, thread: int) -> None:

@@ -34,10 +34,7 @@ class SharedConnection:
         is_transaction: bool = False,
         allows_spares: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Wrap a store connection so that several threads can share it.
-
-        Set `is_transaction` if `store` has an open transaction, whose writes other connections cannot see yet.
-        """
+        """Set `is_transaction` if `store` has an open transaction, whose writes other connections cannot see yet."""
         self.location = location
         self.is_transaction = is_transaction
         self.uncommitted_ids: set[bytes] = set()
@@ -146,11 +143,7 @@ class SharedConnection:
                 self._handle_deferred_failure(request, request.error)
 
     def _handle_deferred_failure(self, request: EnqueueRequest, error: Exception) -> None:
-        """Log the failure of a postponed enqueue, and retry it later if the error is temporary.
-
-        An enqueue is postponed if it interrupts another store call, for example from a signal handler. Its caller has
-        moved on by now, and cannot receive an exception.
-        """
+        """Log the failure of a deferred enqueue, whose caller has moved on. Retry later if the error is temporary."""
         jobs = ", ".join(f"{job.task} ({UUID(bytes=job.id)})" for job in request.jobs[:10])
         if isinstance(error, (StoreUnavailable, StoreFull, Contended, OutcomeUnknown)):
             again = EnqueueRequest(request.jobs, request.batches, start_timer(0))

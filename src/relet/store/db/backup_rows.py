@@ -13,10 +13,7 @@ COLUMNS = {
     "edge": "child_id parent_id place need hold outcome",
     "step": "job_id round name key seq kind state started_at tries doubt pending error_kind error stack generation value",
 }
-"""The columns that a job's backup contains, by table, starting with the job id.
-
-Add new columns last, because older backups lack them.
-"""
+"""The columns of a job's backup by table, starting with the job id. Add new ones last, as older backups lack them."""
 
 BATCH_COLUMNS = {
     "batch": "id created_at ended_at total open succeeded dead cancelled label abandoned",

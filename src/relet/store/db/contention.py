@@ -1,6 +1,4 @@
-"""The base class of the store's method mixins, and the helpers that retry after lock contention or a lost
-connection.
-"""
+"""The base class of the store's mixins, and the helpers that retry after lock contention or a lost connection."""
 
 from __future__ import annotations
 
@@ -92,10 +90,7 @@ class StoreMethods:
     _in_bulk_transaction = False
     """Whether the open long transaction belongs to a bulk action, and not to an application."""
     isolation = Isolation()
-    """The error policy for background work such as deleting old jobs.
-
-    It decides whether a damaged row is skipped or its error is raised. The default is to raise.
-    """
+    """Decides whether background work skips a damaged row or raises its error. The default is to raise."""
 
     def _write_batch(self, name: str, work: BatchWork[R], limit: int = NO_LIMIT) -> list[R]:
         """Run background work, such as deleting old jobs, on up to `limit` rows in one write transaction.
@@ -131,10 +126,7 @@ class StoreMethods:
 
     @retry_transient
     def _write_one(self, statement: str, /, **params: Any) -> int:
-        """Run one write statement in its own transaction, retrying transient errors.
-
-        Returns the number of rows written.
-        """
+        """Run one write statement in its own transaction, and return the number of rows written."""
         with self._db.write() as tx:
             return tx.run(statement, **params)
 

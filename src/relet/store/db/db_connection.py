@@ -1,7 +1,4 @@
-"""The `Protocol` classes for a connection that runs SQL statements by name, its errors, and the SQL scripts that run on
-it.
-
-Code that uses these classes works with every database engine.
+"""The protocols of a connection that runs SQL statements by name on any engine, its errors, and its SQL scripts.
 
 A SQL script is database logic written as a generator. It yields the name and parameters of each SQL statement, and
 receives the result rows through `send`. It does no I/O itself. The same code can therefore run on the store's
@@ -40,10 +37,7 @@ class Tx(Protocol):
     """
 
     cipher: Cipher | None
-    """The cipher that encrypts this transaction's SQL parameters and decrypts its result rows, if any.
-
-    The methods `all`, `run`, `many` and `each` apply it automatically.
-    """
+    """The cipher, if any, with which `all`, `run`, `many` and `each` encrypt parameters and decrypt result rows."""
 
     def all(self, name: str, **params: Any) -> list[Row]:
         """Run one statement and fetch its rows."""
@@ -79,10 +73,7 @@ class Tx(Protocol):
 
 
 class DbConnection(Protocol):
-    """One database connection.
-
-    Driver errors are always translated into a StoreError that explains the effect on the data.
-    """
+    """One database connection. It translates every driver error into a StoreError that explains the effect on data."""
 
     url: str
     cipher: Cipher | None
@@ -126,15 +117,10 @@ class DbConnection(Protocol):
         ...
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:
-        """Limit the total time of all reads in the block to `us`.
-
-        A statement that exceeds it is aborted with `Contended`.
-        """
+        """Limit the total time of all reads in the block to `us`. A statement that exceeds it raises `Contended`."""
         ...
 
-    def close(self) -> None:
-        """Close the connection."""
-        ...
+    def close(self) -> None: ...
 
 
 def now_in(tx: Tx) -> int:

@@ -13,30 +13,20 @@ from relet.job.stored_texts import STORE_MOVED_PREFIX
 from relet.store.db.db_connection import Row
 
 MOVE_TABLE = "store_move"
-"""The table that tracks the move of a store to another database.
-
-The table exists only during a move, and afterwards in the old database.
-"""
+"""The table that tracks a move. It exists only during the move, and afterwards in the old database."""
 READ_REFUSAL = f"select refusal from relet.{MOVE_TABLE} where refusal <> ''"
 
 _REFUSAL = re.compile(rf"(?:ConstraintError: )?({STORE_MOVED_PREFIX}.*)")
 
 
 def raise_if_closed(refusals: Sequence[Row]) -> None:
-    """Raise StoreMoved if the store refuses writes because its data is being moved, or was moved, to another database.
-
-    `refusals` is the result of the query `READ_REFUSAL`, which returns the error message in that case.
-    """
+    """Raise StoreMoved if `refusals`, the result of the query `READ_REFUSAL`, contains an error message."""
     if refusals:
         raise StoreMoved(refusals[0][0])
 
 
 def moved_error(driver_error: BaseException) -> StoreMoved | None:
-    """Return a StoreMoved error if `driver_error` means that the store is being moved, or was moved, to another
-    database.
-
-    Returns None for any other error.
-    """
+    """Return a StoreMoved error if `driver_error` was caused by a move, or None for any other error."""
     while driver_error.__cause__ is not None:  # SQLAlchemy and Django wrap the driver's error.
         driver_error = driver_error.__cause__
     match = _REFUSAL.match(str(driver_error))

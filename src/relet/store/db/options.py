@@ -43,15 +43,13 @@ def with_false_start(text: str | None) -> str | None:
 
 
 def without_time_limits(text: str | None, us: int) -> str | None:
-    """Keep a job from expiring just because an operator has postponed or retried it.
-
-    Takes the job's options as JSON (`text`), and returns the updated JSON. Unreadable JSON is returned unchanged.
+    """Return a job's options JSON, changed so that a postponement or retry by an operator does not expire the job.
 
     An expiry or deadline is removed if it falls within `us` microseconds of the enqueue. For example, a job that
     expires after one hour and is postponed by two loses its expiry.
 
     The task may also have a default expiry or deadline, which only workers know. `us` is saved in the options, so that
-    they can apply the same rule.
+    they can apply the same rule. Unreadable JSON is returned unchanged.
     """
     stored = options_of(text)
     options = replace(stored, lifted_us=max(us, stored.lifted_us or 0))

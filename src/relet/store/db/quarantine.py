@@ -21,31 +21,18 @@ R = TypeVar("R")
 FIRST_RETRY_US = SECOND
 MAX_RETRY_US = MINUTE
 FAILED_RETRIES = 10
-"""Limits the effort that background maintenance spends on retrying rows that caused errors before.
-
-Once this many rows have failed again in one batch, the remaining ones wait for a later batch.
-"""
+"""Once this many known bad rows have failed again in one batch, the remaining ones wait for a later batch."""
 SEARCH_US = 500 * MS
-"""The time limit for finding the bad row after a maintenance batch has failed.
-
-A longer search would hold up the worker's other background work.
-"""
+"""The time limit for finding the bad item of a batch. A longer search would hold up other background work."""
 REPORTS_PER_MINUTE = 10
 REPORT_AGAIN_US = HOUR
 FORGET_US = 30 * MINUTE
-"""How long a worker remembers an item, such as a job, that made its background work fail.
-
-If the worker does not come across the item again within this time, it assumes that the item was deleted or that another
-worker has processed it.
-"""
+"""A bad item that is not seen again for this long is assumed to be deleted, or processed by another worker."""
 
 
 @dataclass
 class _Failure:
-    """The record of one job or other item that makes a worker's background work fail.
-
-    It determines when the item is tried again and when its error is reported.
-    """
+    """The record of one bad item, which determines when it is tried again and when its error is reported."""
 
     seen_at: int
     retry_at: int = 0
@@ -54,16 +41,13 @@ class _Failure:
 
     @property
     def has_failed_alone(self) -> bool:
-        """Whether this item, such as a job, has failed when processed by itself.
-
-        An item that has failed only as part of a batch may be fine, because another item may have caused the error.
-        """
+        """Whether the item has failed by itself. One that has failed only as part of a batch may be fine."""
         return self.delay_us > 0
 
 
 @dataclass
 class _FailingItems:
-    """Tracks the items, such as jobs, on which one background operation of a worker keeps failing."""
+    """The items on which one background operation keeps failing."""
 
     failures: dict[Item, _Failure] = field(default_factory=dict[Item, _Failure])
     skipped_rows: int = 0
@@ -76,10 +60,7 @@ class _FailingItems:
 
 @dataclass
 class _Batch(Generic[R]):
-    """The state of one batch of background work, such as deleting old jobs.
-
-    It holds the function that does the work, the items that have caused errors, and the results so far.
-    """
+    """One batch of background work: the function that does it, its bad items, and the results so far."""
 
     piece: _FailingItems
     attempt: Callable[[Selection], R]
@@ -229,11 +210,7 @@ class Quarantine(Isolation):
                 size = 1
 
     def _set_aside(self, piece: _FailingItems, items: Sequence[Item]) -> None:
-        """Stop searching a failed batch for its bad item, because the search is taking too long.
-
-        `items` have not been tried yet. They are marked as suspects, so that the next batch handles newer items first
-        and tries these afterwards.
-        """
+        """End a search that takes too long. Mark the untried `items` as suspects, so that newer items go first."""
         now = self._clock.steady()
         for item in items:
             piece.failures.setdefault(item, _Failure(now))
@@ -241,11 +218,7 @@ class Quarantine(Isolation):
         self._leave_out()
 
     def _try(self, batch: _Batch[R], selection: Selection) -> Exception | None:
-        """Process the selected items once, and return None on success.
-
-        An error that one of the items may have caused is returned. Any other error, such as a lost connection, is
-        raised.
-        """
+        """Process the selected items once. Return an error that an item may have caused, and raise any other."""
         try:
             batch.results.append(batch.attempt(selection))
         except Exception as error:
@@ -255,11 +228,7 @@ class Quarantine(Isolation):
         return None
 
     def _due(self, piece: _FailingItems, candidates: Sequence[Item]) -> list[Item]:
-        """Return the items in `candidates` whose retry delay has passed, most overdue first.
-
-        The candidates are items, such as jobs, that made background work fail earlier. All of them are also marked as
-        just seen, so that their failures are not forgotten.
-        """
+        """Return the bad items whose retry delay has passed, most overdue first. Mark all `candidates` as just seen."""
         now = self._clock.steady()
         for item in candidates:
             piece.failures[item].seen_at = now

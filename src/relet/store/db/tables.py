@@ -229,9 +229,7 @@ def pending(engine: str, version: int) -> list[SchemaStep]:
 
 
 def check(engine: str, version: int, floor: int, url: str) -> None:
-    """Raise SchemaMismatch if this code must not write to the store, because its schema is missing, too old
-    or too new.
-    """
+    """Raise SchemaMismatch if the store's schema is missing, too old or too new for this code to write to it."""
     supported = newest(engine)
     if version == 0:
         raise SchemaMismatch(

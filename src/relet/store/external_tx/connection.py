@@ -39,9 +39,7 @@ class ExternalConnection(Protocol):
     """An adapter for the caller's blocking database connection. The driver's or ORM's errors pass through unchanged."""
 
     @property
-    def engine(self) -> Engine:
-        """The database engine that the connection is connected to."""
-        ...
+    def engine(self) -> Engine: ...
 
     @property
     def endpoint(self) -> Endpoint:
@@ -55,10 +53,7 @@ class ExternalConnection(Protocol):
 
     @property
     def after_commit(self) -> AfterCommit | None:
-        """A function that schedules a SQL statement to run after the caller's commit.
-
-        None if the database library offers no hook for commits.
-        """
+        """A function that schedules a statement for after the caller's commit, or None if the library has no hook."""
         ...
 
     def require_transaction(self) -> None:
@@ -81,9 +76,7 @@ class AsyncExternalConnection(Protocol):
     """An adapter for the caller's async database connection. The driver's or ORM's errors pass through unchanged."""
 
     @property
-    def engine(self) -> Engine:
-        """The database engine that the connection is connected to."""
-        ...
+    def engine(self) -> Engine: ...
 
     @property
     def endpoint(self) -> Endpoint:
@@ -144,10 +137,7 @@ class DatabaseIdentity:
         return self._verdicts.get(endpoint)
 
     def compare(self, endpoint: Endpoint, rows: Iterable[Iterable[Any]]) -> bool:
-        """Return whether the application's connection leads to the store's database. Cache the answer for `endpoint`.
-
-        See `is_store`. Raises StoreUnavailable.
-        """
+        """Like `is_store`, but also cache the answer for `endpoint`."""
         is_same = self._verdicts[endpoint] = self.is_store(rows)
         return is_same
 

@@ -13,10 +13,7 @@ from relet.store.external_tx.connection import DatabaseIdentity, Engine
 
 _LOCAL_HOSTS = frozenset({"", "localhost", "127.0.0.1", "::1"})
 _LIBPQ = ("dbname", "host", "port", "user", "pass", "service", "ssl", "gss", "krb", "require", "channel_binding")
-"""Prefixes of the libpq keywords that locate a server and log in.
-
-Only these are copied from Django's settings, not timeouts or session options.
-"""
+"""Prefixes of the libpq keywords that locate a server and log in. Only these are copied from Django's settings."""
 
 
 class StoreLocation:
@@ -29,9 +26,7 @@ class StoreLocation:
         """Whether the URL forces the standard library's sqlite3 module instead of apsw."""
         self.url = url
         self.identity = DatabaseIdentity(url)
-        """Checks whether a connection leads to the store's PostgreSQL database, even through another address such as
-        PgBouncer's.
-        """
+        """Checks whether a connection leads to the store's PostgreSQL database, even through another address."""
         path = parts.path.removeprefix("/")
         self._path = path if self.engine == "sqlite" else unquote(path)
         """For SQLite, the file path exactly as in the URL. Otherwise, the percent-decoded database name."""
@@ -47,10 +42,7 @@ class StoreLocation:
         return Path(self._path)
 
     def is_file(self, databases: Iterable[Iterable[Any]]) -> bool:
-        """Return whether a SQLite connection has the store's file open as its main database.
-
-        `databases` is the result of `pragma database_list` on that connection.
-        """
+        """Return whether the store's file is the main database in this result of `pragma database_list`."""
         return any(name == "main" and self._is_path(str(file)) for _, name, file in databases)
 
     def is_django(self, vendor: str, settings: Mapping[str, Any]) -> bool:
@@ -90,9 +82,7 @@ class StoreLocation:
 
 
 def libpq_keywords(settings: Mapping[str, Any]) -> dict[str, str]:
-    """Return the libpq keywords for a database from Django's settings, including OPTIONS such as TLS, `service` and
-    `passfile`.
-    """
+    """Return the libpq keywords of a Django database, including OPTIONS such as TLS, `service` and `passfile`."""
     options: Mapping[str, Any] = settings.get("OPTIONS") or {}
     keywords = {key: str(value) for key, value in options.items() if key.startswith(_LIBPQ) and value is not None}
     if role := options.get("assume_role"):

@@ -89,8 +89,6 @@ class PsycopgConnection(_PsycopgAdapter[Connection[Any]]):
 
 
 class PsycopgAsyncConnection(_PsycopgAdapter[AsyncConnection[Any]]):
-    """Adapts an async psycopg connection."""
-
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:
             async with self._connection.pipeline() if self._is_pipelined else nullcontext():

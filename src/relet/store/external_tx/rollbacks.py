@@ -26,10 +26,7 @@ class UndoableWrite(msgspec.Struct, frozen=True):
 
 
 class RollbackHooks:
-    """In tests, removes the jobs that were enqueued inside a Django transaction if that transaction rolls back.
-
-    Each instance watches one Django connection, and lives as long as that connection.
-    """
+    """Undoes the writes of one Django connection's transaction on a rollback. It lives as long as that connection."""
 
     def __init__(self, connection: Any) -> None:
         self._written: list[UndoableWrite] = []
@@ -51,9 +48,7 @@ class RollbackHooks:
 
 
 def when_rolled_back(connection: Any, undo: Undo) -> None:
-    """Call `undo` if the current transaction or savepoint of this Django connection is rolled back, but not if it
-    commits.
-    """
+    """Call `undo` if the current transaction or savepoint of this Django connection is rolled back."""
     hooks = connection.__dict__.get("relet_rollbacks")
     if hooks is None:
         hooks = connection.relet_rollbacks = RollbackHooks(connection)

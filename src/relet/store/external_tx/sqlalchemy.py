@@ -1,7 +1,4 @@
-"""Enqueue jobs through the caller's SQLAlchemy connection or session.
-
-Async ones use this adapter through `run_sync`.
-"""
+"""Enqueue jobs through the caller's SQLAlchemy connection or session. Async ones use this through `run_sync`."""
 
 from __future__ import annotations
 

@@ -96,11 +96,7 @@ class Transactions:
     """Writes an app's jobs in the transactions of its callers."""
 
     def __init__(self, url: str, clock: Clock, open_store: Callable[[], object], keys: str = "") -> None:
-        """Prepare to write jobs for the store at `url`.
-
-        `open_store` opens the app's own connection. It is called to create Relet's tables if a SQLite file has none
-        yet.
-        """
+        """`open_store` opens the app's own connection, to create Relet's tables if a SQLite file has none yet."""
         self.location = StoreLocation(url)
         self._clock = clock
         self._keys = keys
@@ -130,9 +126,7 @@ class Transactions:
         return await self.awrite(tx, partial(store_event, event))
 
     def write(self, tx: Any, script: Callable[[], SqlScript[T]]) -> T:
-        """Execute the SQL statements that the generator `script` yields in the transaction of `tx`, and return its
-        result.
-        """
+        """Run the SQL script in the transaction of `tx`, and return its result."""
         return self._run(tx, lambda _after_commit: _in_savepoint(script()))
 
     def _run(self, given: Any, script: MakeScript[T]) -> T:
@@ -151,10 +145,7 @@ class Transactions:
         return await self._arun(tx, partial(self._enqueue_steps, jobs, batches))
 
     async def awrite(self, tx: Any, script: Callable[[], SqlScript[T]]) -> T:
-        """Execute the SQL statements that the generator `script` yields in the transaction of `tx`, from async code.
-
-        `tx` may be blocking or async.
-        """
+        """The async version of `write`. `tx` may be blocking or async."""
         return await self._arun(tx, lambda _after_commit: _in_savepoint(script()))
 
     async def _arun(self, given: Any, script: MakeScript[T]) -> T:
@@ -256,10 +247,7 @@ class Transactions:
         )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
-        """Run the statements, translating driver errors about Relet's tables into TablesMissing or StoreMoved.
-
-        All other errors pass through unchanged.
-        """
+        """Run the statements, and translate only the errors about Relet's tables, into TablesMissing or StoreMoved."""
         try:
             return (yield from steps)
         except Exception as error:
@@ -355,9 +343,7 @@ class Transactions:
             )
 
     def _check_file(self, external: ExternalConnection, kind: str) -> None:
-        """Check that the connection has the store's file open with the right SQLite library, and that Relet's tables
-        exist.
-        """
+        """Check that the connection has the store's file open with the right library, and that Relet's tables exist."""
         if self.location.in_memory:
             if (kind == "apsw") is self.location.requires_stdlib:
                 raise UsageError(
@@ -433,10 +419,7 @@ def _raise_cancellation() -> ExternalScript[None]:
 
 
 def _in_savepoint(steps: ExternalScript[T]) -> ExternalScript[T]:
-    """Run the SQL statements that `steps` yields inside a savepoint.
-
-    If one fails, all of them are rolled back, and the surrounding transaction stays usable.
-    """
+    """Run the statements in a savepoint, so that a failure undoes them all and leaves the transaction usable."""
     yield SAVEPOINT
     try:
         answers = yield from steps
@@ -469,10 +452,7 @@ def _drive(steps: ExternalScript[T], run: Callable[[SqlOrStep], list[Row]]) -> T
 
 
 async def _adrive(steps: ExternalScript[T], run: Callable[[SqlOrStep], Awaitable[list[Row]]]) -> T:
-    """Execute the statements that a generator yields on an async connection.
-
-    Errors and cancellations are thrown into the generator, so that it can roll back.
-    """
+    """The async version of `_drive`."""
     try:
         statement = next(steps)
         while True:
@@ -509,10 +489,7 @@ async def await_despite_cancellation(work: Awaitable[T]) -> T:
 
 
 def _unwrapped(tx: Any) -> tuple[str, Any]:
-    """Return the kind of `tx`, and the object to use.
-
-    Tracing proxies, Django connections and async scoped sessions are unwrapped.
-    """
+    """Return the kind of `tx`, and the object behind any tracing proxy, Django connection or async scoped session."""
     tx = without_proxies(tx)
     kind = _require_kind(tx)
     if kind == "django":
