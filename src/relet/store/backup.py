@@ -18,9 +18,7 @@ _LACKS_PRIVILEGE = re.compile(r"permission denied for (table|sequence)|lack SELE
 
 
 def backup_suffix(url: str) -> str:
-    """Return the suffix of the files that `backup` writes: ".db" for a SQLite database, ".dump" for
-    pg_restore input.
-    """
+    """Return the suffix of the files that `backup` writes: ".db" for SQLite, or ".dump" for pg_restore's input."""
     return ".db" if url.startswith("sqlite") or is_cluster(url) else ".dump"
 
 

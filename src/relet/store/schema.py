@@ -26,10 +26,7 @@ class SchemaState(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, url: str, version: int, floor: int) -> Self:
-        """Describe a store's schema, including its pending migration steps.
-
-        `floor` is the oldest schema version that code must support in order to write to the store.
-        """
+        """Describe a store's schema, including its pending migration steps."""
         engine = "postgres" if is_postgres(url) else "sqlite"
         return cls(engine, version, floor, newest(engine), tuple(pending(engine, version)))
 
@@ -40,10 +37,7 @@ class SchemaState(msgspec.Struct, frozen=True):
 
 
 def read_schema_state(url: str) -> SchemaState:
-    """Read the state of the schema at `url` without changing it.
-
-    Raises SettingsError, StoreUnavailable or TablesMissing.
-    """
+    """Read the schema's state without changing it. Raises SettingsError, StoreUnavailable or TablesMissing."""
     if is_cluster(url):
         from relet.store.cluster import config, maintenance
 

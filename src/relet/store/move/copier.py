@@ -36,15 +36,9 @@ from relet.store.sqlite.driver import ApswDriver
 
 PAGE_ROWS = 2_000
 PAGE_BYTES = 1_000_000
-"""The most data that one transaction copies to the new database, unless a single row is larger.
-
-This is far below the transaction size limit of a Relet cluster.
-"""
+"""The most data that one transaction copies, unless a single row is larger. This is far below a cluster's limit."""
 PARTITIONED_DAYS = 31
-"""When jobs are copied to PostgreSQL, daily table partitions are created for up to this many past days.
-
-Older jobs go to the default partition.
-"""
+"""How many past days get a table partition of their own on PostgreSQL. Older jobs go to the default partition."""
 
 _JOB_SIZES = """select j.id, length(j.args) + coalesce(length(j.options), 0) + coalesce(
         (select coalesce(length(f.result), 0) + coalesce(length(f.error), 0) from relet.finished f where f.job_id = j.id), 0)
@@ -215,10 +209,7 @@ def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _next_range(source: Transaction, below: bytes, limit: int) -> tuple[bytes, int]:
-    """Choose the next batch of jobs to copy, among those with ids below `below`.
-
-    Returns the batch's lowest job id and its number of jobs. That number is 0 when no jobs are left.
-    """
+    """Return the lowest id and the size of the next batch of jobs below the id `below`. The size is 0 at the end."""
     low = LOWEST_ID
     job_count = 0
     page_bytes = 0
@@ -265,17 +256,12 @@ _ROOTS = (
     ("firing", "job_id", "job_id is not null and ended_at is null"),
     ("once", "job_id", "status is null"),
 )
-"""Where to find unfinished work in the database, as (table, id column, SQL condition).
-
-For example, `("batch", "id", "ended_at is null")` finds the unfinished batches. `relet move` must copy this work, and
-the data that it refers to, before the new database can be used.
-"""
+"""Where to find unfinished work, as (table, id column, SQL condition)."""
 
 Reference = tuple[str, str, tuple[str, ...]]
 """A way to look up the data related to a job or batch: (table, indexed column to search, id columns to read).
 
-For example, `("member", "job_id", ("batch_id",))` finds a job's batch. `relet move` uses these lookups to find the data
-that unfinished jobs need.
+For example, `("member", "job_id", ("batch_id",))` finds a job's batch.
 """
 
 _DIRECT: tuple[Reference, ...] = (
@@ -313,7 +299,7 @@ class NeededIds:
         self._db.execute("begin")
 
     def collect(self, source: Transaction) -> None:
-        """Collect the ids that `relet move` must copy first: the unfinished work and the data that it refers to."""
+        """Collect the ids of the unfinished work and of the data that it refers to."""
         for table, column, condition in _ROOTS:
             self._add(source.scan(Table(table, (column,)), condition), 0)
         self._follow(source, _DIRECT, 0)
@@ -358,10 +344,7 @@ class NeededIds:
             last = page[-1]
 
     def without(self, rows: Iterable[Row], position: int) -> Iterator[Row]:
-        """Filter out the rows that belong to unfinished work, which is copied to the new database separately.
-
-        `position` is the index of the id column in each row.
-        """
+        """Yield the rows whose id, in the column at `position`, is not among the collected ones."""
         for row in rows:
             if not self._db.execute("select 1 from needed where id = ?", (row[position],)):
                 yield row

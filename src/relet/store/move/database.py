@@ -126,10 +126,7 @@ class Transaction(ABC):
 
     @abstractmethod
     def finish_filling(self, counters: Mapping[str, int]) -> None:
-        """Finish setting up the new database after the rows are copied: set its counters and webhook triggers.
-
-        `counters` holds the old database's values, as returned by `counters()`.
-        """
+        """After the copy, set up the target's webhook triggers, and set its counters to the source's `counters()`."""
 
     @abstractmethod
     def set_fence(self, refusal: str) -> None:
@@ -140,10 +137,7 @@ class Transaction(ABC):
         """Let this transaction write during the block, although the store refuses writes because it is being moved."""
 
     def create_partitions(self, days: Sequence[int]) -> None:  # noqa: B027  only PostgreSQL needs it
-        """Prepare the empty target database for old jobs, by creating table partitions for past days.
-
-        `days` holds the timestamp at which each of those days began.
-        """
+        """Create the empty target's table partitions for the past days that began at these timestamps."""
 
     def make_portable(self) -> None:  # noqa: B027  only PostgreSQL needs it
         """Prepare the source database's rows for being copied to another database engine.

@@ -97,10 +97,7 @@ class Move:
 
     @property
     def has_switched(self) -> bool:
-        """Whether the new database has taken over the jobs, so that the move can no longer be rolled back.
-
-        Finished jobs may still have to be copied.
-        """
+        """Whether the target has taken over, which rules out a rollback. Finished jobs may still have to be copied."""
         return self.source.record is not None and self.source.record.phase in (Phase.SWITCHED, Phase.LEFT)
 
     def _load_source(self) -> None:
@@ -164,10 +161,7 @@ class Move:
             return tx.origin() == self._origin
 
     def plan(self, *, count_history: bool = False) -> Plan:
-        """Preview a move to another database, without changing anything.
-
-        With `count_history`, finished jobs are counted too, which is slow in a large database.
-        """
+        """Preview the move without changing anything. `count_history` counts finished jobs too, which can be slow."""
         self._load()
         obstacles = [] if self.has_switched else self._obstacles()
         with self.source.read() as tx:

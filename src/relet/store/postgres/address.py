@@ -77,10 +77,7 @@ class Address(msgspec.Struct, frozen=True):
         return host if not port else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     def servers(self, *, balanced: bool = False) -> tuple[Address, ...]:
-        """Return one address per host of the URL.
-
-        With `balanced`, shuffle them if `load_balance_hosts=random` is set.
-        """
+        """Return one address per host. With `balanced`, shuffle them if `load_balance_hosts=random` is set."""
         options = conninfo_to_dict(self.conninfo)
         lists = {
             key: str(options[key]).split(",") for key in ("host", "hostaddr", "port") if "," in str(options.get(key))
@@ -178,9 +175,7 @@ def _known_options() -> set[str]:
 
 
 def _join_url(parts: SplitResult) -> str:
-    """Join URL parts like `urlunsplit`, but keep the slashes before an empty host, which libpq reads as the local
-    socket.
-    """
+    """Like `urlunsplit`, but keep the slashes before an empty host, which libpq reads as the local socket."""
     if parts.netloc:
         return urlunsplit(parts)
     query = f"?{parts.query}" if parts.query else ""

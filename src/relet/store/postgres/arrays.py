@@ -1,6 +1,4 @@
-"""Encode arrays in PostgreSQL's binary format directly, which is ten times faster than psycopg's adaptation
-of a list.
-"""
+"""Encode arrays in PostgreSQL's binary format, which is ten times faster than psycopg's adaptation of a list."""
 
 from __future__ import annotations
 

@@ -44,10 +44,7 @@ T = TypeVar("T")
 DEADLINE_US = REPLY_TIMEOUT_US
 """How long the client waits for the answer to one statement."""
 STATEMENT_MS = 14_000
-"""The server's statement timeout.
-
-It is shorter than `DEADLINE_US`, so that the server reports a slow statement first.
-"""
+"""The server's statement timeout. It is below `DEADLINE_US`, so that the server reports a slow statement first."""
 LOCK_MS = LOCK_TIMEOUT_US // MS
 GRACE_US = 500 * MS
 """How long the client waits beyond the end of a call's time, so that the server can report that nothing was written."""
@@ -194,9 +191,7 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
     """The timeouts that are set in the server session."""
 
     def wait(self, gen: PQGen[T], *args: Any, **kwargs: Any) -> T:
-        """Wait like psycopg does, but close the connection and raise DeadlinePassed if the server does not answer in
-        time.
-        """
+        """Wait like psycopg does, but close the connection and raise DeadlinePassed if the answer is too late."""
         try:
             return super().wait(_with_deadline(gen, self.deadline_us, self.pgconn.socket), *args, **kwargs)
         except DeadlinePassed:
@@ -304,10 +299,7 @@ def _connect_in_time(address: Address) -> DeadlineConnection:
 
 
 def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineConnection:
-    """Open a plain connection for status queries.
-
-    Raises psycopg.Error, also if the server is not of the `wanted` kind.
-    """
+    """Open a plain connection for status queries. Raises psycopg.Error, also if the server is not the `wanted` kind."""
     connection = plain_connection(address, target_session_attrs=wanted)
     connection.deadline_us = PROBE_US
     return connection
@@ -353,10 +345,7 @@ def _refuse_old_server(version: int, shown: str) -> None:
 
 
 _POOLER_TEST_US = SECOND
-"""The timeout for each step of the test that detects a connection pooler's mode.
-
-The test waits for a second connection, and then for a notification.
-"""
+"""How long the test of a pooler's mode waits for a second connection, and then for a notification."""
 UNLISTEN_ATTEMPTS = 20
 """How many times to try UNLISTEN after testing whether LISTEN works through a connection pooler.
 
@@ -384,10 +373,7 @@ def has_dedicated_session(address: Address, connection: DeadlineConnection) -> b
 
 
 def _server_process(connection: DeadlineConnection, first: str = "") -> int:
-    """Return the PID of the PostgreSQL backend that currently serves this connection.
-
-    To run some SQL on that same backend beforehand, pass it as `first`.
-    """
+    """Return the PID of the backend that now serves this connection, after running the SQL `first` on that backend."""
     cursor = connection.execute(f"{first}select pg_backend_pid()".encode())
     while cursor.nextset():
         pass

@@ -54,9 +54,7 @@ AFTER_CHECKPOINT = applying(
 
 
 class PostgresEffects(RelationalEffects):
-    """The PostgreSQL implementation of `EffectsTransaction`: a transaction that commits a task's writes together with
-    its result.
-    """
+    """The PostgreSQL implementation of `EffectsTransaction`, which commits a task's writes together with its result."""
 
     def __init__(self, db: PostgresDbConnection, session_id: bytes, store: Store, mark: RunMark | None = None) -> None:
         self._marking_sql = "" if mark is None else marking_sql(db.address, mark)
@@ -73,10 +71,7 @@ class PostgresEffects(RelationalEffects):
         return super().settle(settle, updates)
 
     def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Save the job's outcome and logs.
-
-        A simple success takes one round trip to the server. Other cases take one for each SQL statement.
-        """
+        """Save the job's outcome and logs. A simple success takes one round trip, and others take one per statement."""
         tx = self._tx
         assert isinstance(tx, PostgresTx)
         if updates.records or not (fits_one_round_trip(updates) and all_plain([settle])):

@@ -26,10 +26,7 @@ from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, is_connection_lost, probe, translate
 
 GRACE_US = 500 * MS
-"""How long to wait for the other hosts to reply once a writable host is found.
-
-A reply that arrives later is still used.
-"""
+"""How long to wait for the other hosts once a writable host is found. A reply that arrives later is still used."""
 REFRESH_US = 60 * SECOND
 """How often all hosts are checked for a failover even if no error has occurred.
 
@@ -38,15 +35,11 @@ Reads from a former primary still succeed, so errors alone would not reveal ever
 TIMELINE_MEMORY_US = 2 * REFRESH_US
 """How long to keep rejecting older primaries after the newest primary has disappeared.
 
-Each failover increases PostgreSQL's timeline number, so a server with a lower number than the highest one seen is
-outdated. That number must be forgotten eventually, because a server may have been restored to an earlier timeline.
+The highest timeline must be forgotten eventually, because a server may have been restored to an earlier one.
 """
 
 UNKNOWN = 0
-"""The placeholder for a server's timeline (PostgreSQL's failover counter) if the server does not report one.
-
-Some hosted variants of PostgreSQL do not.
-"""
+"""The timeline of a server that does not report one, as some hosted variants of PostgreSQL do not."""
 _CONTENDED = ("40", "55P03", "57014")
 
 
@@ -58,10 +51,7 @@ class Hosts:
         self._clock = clock
         self._changed = Condition()
         self._answers: dict[Address, int | Exception] = {}
-        """The result of checking each host: a timeline number if the host accepts writes, and otherwise an exception.
-
-        PostgreSQL increases the timeline number at each failover.
-        """
+        """The result of checking each host: its timeline if it accepts writes, and otherwise an exception."""
         self._pending: set[Address] = set()
         self._systems: dict[Address, int] = {}
         """The system identifier of each writable host. A primary and its standbys have the same one."""
@@ -75,10 +65,7 @@ class Hosts:
         self._refresh_at = self._clock.steady()
 
     def primary(self) -> Address:
-        """Return the primary's address.
-
-        Raises psycopg.OperationalError, with each host's reason, if there is no primary.
-        """
+        """Return the primary's address. Raises psycopg.OperationalError, with each host's reason, if there is none."""
         with self._changed:
             if self._clock.steady() >= self._refresh_at or self._known_primary() is None:
                 until = steady() + current_timer().left_us(REPLY_TIMEOUT_US)
@@ -90,10 +77,9 @@ class Hosts:
             return self._known_primary() or self._raise_no_primary()
 
     def is_superseded(self, timeline: int) -> bool:
-        """Return whether a server is no longer the primary, because a failover has promoted another one.
+        """Return whether a server with this timeline is no longer the primary, because another has been promoted.
 
-        `timeline` is the server's timeline id, a number that PostgreSQL increases at each failover. Occasionally, this
-        call first asks all hosts for their timeline ids, which blocks for at most `GRACE_US`.
+        Occasionally, this first asks all hosts for their timelines, which blocks for at most `GRACE_US`.
         """
         if self._clock.steady() >= self._refresh_at:
             with self._changed:
@@ -175,10 +161,7 @@ def hosts_of(address: Address) -> Hosts | None:
 
 @lru_cache(64)
 def _hosts(address: Address, _pid: int) -> Hosts | None:
-    """Return the object that tracks which of the URL's hosts is the primary, or None if there is only one host.
-
-    `_pid` gives each process its own cached object, because a forked child cannot use its parent's threads or lock.
-    """
+    """Cache one object per process, because a forked child cannot use its parent's threads or lock."""
     servers = address.servers(balanced=True)
     return Hosts(servers, SystemClock()) if len(servers) > 1 else None
 
@@ -209,10 +192,7 @@ def failover_statement(name: str, schema: str = "relet") -> bytes:
 
 
 def timeline_of(connection: DeadlineConnection) -> int:
-    """Return the server's timeline, a number that PostgreSQL increases with each failover, or `UNKNOWN`.
-
-    Raises psycopg.Error.
-    """
+    """Return the server's timeline, or `UNKNOWN`. Raises psycopg.Error."""
     with _if_supported():
         return _query_number(connection, failover_statement("timeline_now"))
     return UNKNOWN

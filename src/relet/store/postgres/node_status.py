@@ -65,10 +65,7 @@ def query_hosts(url: str) -> NodeStatusReport:
 
 
 def confirmations(standby_names: str, connected: Sequence[str]) -> tuple[int, int]:
-    """Return how many standby servers must confirm a commit, and how many eligible ones are connected.
-
-    `standby_names` is the value of PostgreSQL's setting `synchronous_standby_names`.
-    """
+    """Return how many standbys `synchronous_standby_names` requires, and how many eligible ones are connected."""
     counted = _COUNTED.fullmatch(standby_names.lower())
     names = {
         quoted.replace('""', '"') or bare

@@ -42,10 +42,7 @@ class PostgresNotifier:
         return self._db.take_notifications()
 
     def close(self) -> None:
-        """Close the placeholder sockets, but not the database connection.
-
-        The placeholders give the worker a socket to wait on while the database is disconnected.
-        """
+        """Close only the placeholder sockets, on which the worker waits while the database is disconnected."""
         for end in self._idle_sockets:
             end.close()
 
@@ -90,10 +87,7 @@ class SleepState:
             self._busy_since = None
 
     def record_notifications(self, total: int, now: int) -> None:
-        """Switch the worker to polling if new-job notifications arrive too often.
-
-        `total` is the number of notifications received so far.
-        """
+        """Switch the worker to polling if notifications arrive too often. `total` is their number so far."""
         counted_us = now - self._counting_since
         if counted_us >= BUSY_US:
             if (total - self._counted) * FLOOD_GAP_US > counted_us:

@@ -40,10 +40,7 @@ PRIMARY_SEARCH_US = 2 * SECOND
 RECONNECT_PAUSE_US = (50 * MS, 150 * MS)
 """The range of the random pause between attempts to reconnect."""
 POOLED_TIMELINE_CHECK_US = SECOND
-"""How often a connection through a pooler checks whether the database has failed over.
-
-The check is needed because a pooler keeps the client's connection open during a failover.
-"""
+"""How often to check for a failover behind a pooler, which keeps the client's connection open during one."""
 HELD_NOTIFICATION = "RL001"
 """A custom SQLSTATE with which Relet's SQL functions tell the client: "send a NOTIFY after you commit"."""
 OWN_CHANNEL_LOCK = 1919249510
@@ -207,10 +204,7 @@ class ReconnectingConnection:
             return wire
 
     def _connect(self, *, wait_for_server: bool = True) -> Wire:
-        """Open a new connection and close the current one.
-
-        If connecting fails, keep the current one and raise StoreError.
-        """
+        """Replace the connection with a new one. If connecting fails, keep the current one and raise StoreError."""
         # A reconnect may be due to a failover, so recheck the hosts. On the first connect this does nothing.
         self.suspect_failover()
         self._hosts = hosts_of(self.address)
@@ -332,10 +326,7 @@ class ReconnectingConnection:
         self._notifications.add(Notification())
 
     def take_notifications(self) -> Collection[Notification]:
-        """Return the notifications that have arrived since the last call, without blocking.
-
-        A lost connection counts as one.
-        """
+        """Return the notifications since the last call, without blocking. A lost connection counts as one."""
         wire = self.connected
         if wire is not None and not self._is_alive(wire):
             self.close()

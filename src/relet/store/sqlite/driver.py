@@ -217,7 +217,6 @@ class Driver(ABC):
             self.raw.create_scalar_function(name, function, 1)
 
     def in_transaction(self) -> bool:
-        """Return whether a transaction is open."""
         return self.raw.in_transaction
 
     def close(self) -> None:
@@ -271,9 +270,7 @@ class ApswDriver(Driver):
 
 
 class _NumberedParamsCursor(sqlite3.Cursor):
-    """A cursor that binds `?1` parameters by name, because Python 3.12.0 to 3.12.3 warn about binding them
-    by position.
-    """
+    """A cursor that binds `?1` parameters by name, because Python 3.12.0 to 3.12.3 warn about binding by position."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         return super().execute(sql, _named(parameters) if "?1" in sql else parameters)
@@ -328,11 +325,7 @@ class StdlibDriver(Driver):
 
 
 class SharedDriver(StdlibDriver):
-    """A sqlite3 driver whose connection imitates apsw's interface.
-
-    A `sqlite:` store normally uses apsw, but switches to this driver if the application opens the same file with
-    sqlite3.
-    """
+    """A sqlite3 driver that imitates apsw, for a `sqlite:` store whose file the application also opens with sqlite3."""
 
     connection = Connection
 
@@ -380,7 +373,6 @@ def is_busy(error: Exception) -> bool:
 
 
 def is_constraint_violation(error: Exception) -> bool:
-    """Return whether the error is a constraint violation."""
     return _code(error) == 19
 
 
@@ -390,7 +382,6 @@ def _code(error: Exception) -> int:
 
 
 def _extended_code(error: Exception) -> int:
-    """Return SQLite's extended result code for the error."""
     code: int = getattr(error, "extendedresult", None) or getattr(error, "sqlite_errorcode", None) or 1
     return code
 

@@ -88,10 +88,7 @@ Rows = list[tuple[Any, ...]]
 
 
 def build_rows(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows]:
-    """Build the rows that new jobs need in the tables `job` and `ready`, as tuples.
-
-    The jobs get consecutive places in the queue order, starting at the number `first`.
-    """
+    """Build the jobs' rows for the tables `job` and `ready`, with consecutive queue positions starting at `first`."""
     shared_options: Any = None
     options: str | None = None
     rows: Rows = []

@@ -45,10 +45,7 @@ it closes the file. Five seconds is also the default lock timeout of `sqlite3`.
 SWITCH_TRIES = 20
 
 DEADLOCK_CHECK_AFTER_US = 250 * MS
-"""How long to wait for the write lock before checking whether the calling code itself holds it (a deadlock).
-
-The check is delayed because it is expensive.
-"""
+"""How long to wait for the write lock before the expensive check whether the calling code itself holds it."""
 
 BUSY_RETRIES = 5_000
 """How many times to try, once per millisecond, to read the file name of a busy apsw connection."""
@@ -64,10 +61,7 @@ class LibraryUser(Protocol):
     """
 
     def close_between_transactions(self, timeout_s: float) -> str:
-        """Close the connection as soon as it is idle.
-
-        Returns "" on success, or else the reason why it could not be closed.
-        """
+        """Close the connection as soon as it is idle. Return "", or the reason why it could not be closed."""
         ...
 
 
@@ -98,11 +92,7 @@ class Libraries:
         self._hooked = False
 
     def register_apsw_user(self, path: Path, holder: LibraryUser) -> bool:
-        """Register the connection `holder` as using apsw for this file. Return False if it must use `sqlite3` instead.
-
-        A process must not use both libraries on one file. If the application later opens the file with `sqlite3`, the
-        registered connections are closed.
-        """
+        """Register `holder` to be closed at a switch to `sqlite3`. Return False if it must already use `sqlite3`."""
         with self._lock:
             self._install_hooks()
             file = self._files.get(real := os.path.realpath(path))
@@ -148,11 +138,7 @@ class Libraries:
             )
 
     def is_first_report(self, path: Path, gone: tuple[int, int] | None) -> bool:
-        """Return True only on the first call for a deleted or replaced database file, so that the process reports it
-        once.
-
-        `gone` identifies the file that used to be at `path`, as (device, inode).
-        """
+        """Return True only on the first call for a deleted or replaced file. `gone` is its (device, inode)."""
         with self._lock:
             before = self._reported_missing.get(str(path))
             self._reported_missing[str(path)] = gone
@@ -170,10 +156,7 @@ class Libraries:
         self._lock = threading.RLock()
 
     def _on_audit_event(self, event: str, args: tuple[Any, ...]) -> None:
-        """Handle the two audit events of `sqlite3.connect`.
-
-        Python calls this for every audit event, so it must be fast.
-        """
+        """Handle the two audit events of `sqlite3.connect`. Python calls this for every event, so it must be fast."""
         if event == "sqlite3.connect":
             self._opening.path = path = _path(args[0])
             self._switch_if_store(path)
@@ -188,10 +171,7 @@ class Libraries:
                 self._sqlite3_connections.pop(id(args[0]), None)
 
     def _switch_if_store(self, path: str) -> bool:
-        """Switch Relet from the apsw driver to `sqlite3` for this file. Return False if it is not a Relet database.
-
-        The application is about to open the file with `sqlite3`, and using both drivers at once could corrupt it.
-        """
+        """Switch to `sqlite3` for a file that the application is about to open. Return False if it is not a store."""
         file = self._files.get(path) or self._find_hard_link(path) if path else None
         if file is not None:
             _switch_to_sqlite3(file, path)
@@ -308,9 +288,7 @@ def _record_checkout(_connection: object, _record: object, proxy: Any) -> None:
 
 
 def _driver_connection(ref: weakref.ref[Any]) -> Any:
-    """Return the `sqlite3` connection behind a SQLAlchemy proxy (also through aiosqlite), or None if it is back in the
-    pool.
-    """
+    """Return the `sqlite3` connection behind a SQLAlchemy proxy (also through aiosqlite), or None after its return."""
     proxy = ref()
     if proxy is None or not proxy.is_valid:
         return None
@@ -383,10 +361,7 @@ def _in_transaction(connection: sqlite3.Connection) -> bool:
 
 
 def _file_of(connection: sqlite3.Connection) -> str:
-    """Return the real path of the connection's database, or "".
-
-    The current thread must be allowed to use the connection.
-    """
+    """Return the real path of the connection's database, or "". This thread must be allowed to use the connection."""
     try:
         cursor = sqlite3.Cursor(connection)
         return os.path.realpath(cursor.execute("pragma database_list").fetchone()[2])
@@ -433,10 +408,7 @@ class ForkLockHandlers:
     """
 
     def __init__(self, files: Callable[[], Iterable[str]]) -> None:
-        """Arrange for each forked child to take its own locks on the open SQLite files.
-
-        `files` returns the database files that this process has open through `sqlite3`.
-        """
+        """`files` returns the database files that this process has open through `sqlite3`."""
         self._files = files
         self._pipe: tuple[int, int] | None = None
         register_at_fork(

@@ -53,10 +53,7 @@ def version(driver: Driver) -> tuple[int, int]:
 
 
 def intact_version(execute: Callable[[str], list[Row]], url: str) -> tuple[int, int]:
-    """Check that the database file is usable, and return (schema version, minimum version).
-
-    Relet may write to the file only if it supports at least that minimum schema version. `execute` is a function that
-    runs one SQL query.
+    """Like `version`, but also check that the file is usable. `execute` runs one SQL query.
 
     Raises TablesMissing if any of Relet's tables were dropped, and StoreMoved if `relet move` has closed the database.
     """

@@ -39,11 +39,7 @@ class SqliteNotifier:
 
     @classmethod
     def bind(cls, name: str) -> SqliteNotifier | None:
-        """Start listening for "jobs are ready" notifications from the store that `name` identifies.
-
-        Each store has a fixed number of socket addresses, and the first free one is used. Returns None if all are
-        taken.
-        """
+        """Listen on the first free address of the channel `name`. Return None if all of them are taken."""
         if not (_SUPPORTED and name):
             return None
         sock = datagram_socket()
