@@ -52,17 +52,10 @@ for the retry instead.
 GONE = "gone"
 """The outcome recorded for a dependency when the awaited job or batch no longer exists in the store."""
 DELETED = "deleted"
-"""The outcome that dependent jobs receive when the job that they wait for is deleted from the dead letters.
-
-A dead job could still succeed after a retry. A deleted one cannot, so its dependent jobs stop waiting.
-"""
+"""The outcome that children receive when their parent is deleted from the dead letters, and so can never succeed."""
 
 MAX_CHILDREN_NOTIFIED = 500
-"""When jobs end, one transaction updates at most this many of the jobs that depend on them.
-
-A batch's failure callbacks, the jobs that run as soon as the batch has a failure, are exempt. They are all updated
-first, however many there are.
-"""
+"""The most children that one transaction updates when jobs end. A batch's failure callbacks are exempt."""
 FAILURE = "failure"
 """The outcome that triggers a batch's failure callbacks, which are the jobs that run if the batch fails.
 
@@ -72,18 +65,13 @@ It is sent as soon as one job in the batch fails. Only those callbacks receive i
 CONSEQUENCE_FLAGS = int(
     Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO | Flag.REPORTS_END
 )
-"""The bit flags that mark a job whose end requires further updates, such as unblocking dependent jobs.
-
-A job with none of them affects nothing else.
-"""
+"""The flags of jobs whose end requires further updates. A job with none of them affects nothing else."""
 
 ADMISSION_FLAGS = int(Flag.GATED | Flag.ORDERED)
-"""The two job flags that mean "when this job ends, let the next waiting job proceed".
+"""The `CONSEQUENCE_FLAGS` of a job whose end lets the next waiting job proceed. Both are set at enqueue.
 
 - GATED: the job uses a named concurrency or rate limit, so other jobs may be waiting for capacity.
 - ORDERED: the job has an order key, so later jobs with that key must wait for it.
-
-Both are set at enqueue. They are part of `CONSEQUENCE_FLAGS`, whose other flags cause more work when a job ends.
 """
 
 ERASE_UNDO_STATEMENTS = ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job")
@@ -180,11 +168,7 @@ def _is_failed_flow_with_keys(moved: Moved) -> bool:
 
 
 def admission_flags_of(flag_values: Collection[int]) -> int:
-    """Return a bit mask that tells whether any of these jobs has a limit or an order key.
-
-    `flag_values` holds the jobs' flags. The result contains `Flag.GATED` if any job has a concurrency or rate limit,
-    and `Flag.ORDERED` if any job has an order key.
-    """
+    """Return the `ADMISSION_FLAGS` that are set in any of these jobs' flags."""
     return sum(flag for flag in (_GATED, _ORDERED) if any(flags & flag for flags in flag_values))
 
 
@@ -225,11 +209,8 @@ def _admit(
 def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors) -> SqlScript[list[Moved]]:
     """Unblock the jobs that waited for the jobs in `ended` because they have the same order key.
 
-    Jobs with the same order key run one at a time. If a flow has failed, the job that undoes its steps runs next.
-    `successors` is {failed flow's id: undo job's id}.
-
-    Some unblocked jobs are not ready yet, because they have a concurrency or rate limit, or their queue is shared
-    between tenants. Those are returned for the caller to handle.
+    If a flow has failed, its undo job runs next. `successors` is {failed flow's id: undo job's id}. Returns the
+    unblocked jobs that must still pass a limit or fair sharing, for the caller to handle.
     """
     if undos := [moved.job_id for moved in ended if moved.flags & _UNDO and moved.to is not State.DEAD]:
         successors = successors | (yield from undo_keys.blocking_flows(undos))
@@ -244,16 +225,14 @@ def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors
 def notify_children(
     outcomes: Mapping[bytes, str], failing: Sequence[bytes] = (), fan_out: ChildFanOut | None = None
 ) -> SqlScript[list[Moved]]:
-    """Unblock or cancel the jobs that depend on jobs or batches that have just ended.
+    """Unblock or cancel the children of jobs or batches that have just ended.
 
     - `outcomes`: how each job or batch ended, by id.
     - `failing`: unfinished batches in which a job has failed.
     - `fan_out`: limits how many dependent jobs are handled now. Later transactions handle the rest, and also the
       jobs that are busy (see `lock_unless_busy`).
 
-    Returns the jobs that the caller must process further:
-    - all cancelled jobs;
-    - unblocked jobs that are subject to a concurrency limit, a rate limit or fair sharing among tenants.
+    Returns the jobs that the caller must process further, as `apply_ended_edges` does.
     """
     waiting = yield from (fan_out or ChildFanOut()).take_chunk(outcomes, failing)
     if not waiting:
@@ -279,24 +258,19 @@ def record_outcomes(ends: Iterable[tuple[bytes, bytes, str]]) -> SqlScript[list[
 
 
 def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> SqlScript[dict[bytes, int]]:
-    """Lock the rows of the given dependent jobs, skipping any job that has left the state `waiting`.
-
-    Returns a dict from each locked job's id to its bit mask of `Flag` values.
-    """
+    """Lock those of these children that are still in the state `waiting`, and return their flags by id."""
     rows = yield from _fetch(name, "job_id", sorted(set(children)))
     return dict(rows)  # type: ignore[arg-type]  # two columns
 
 
 def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScript[list[Moved]]:
-    """Unblock or cancel child jobs, now that the parent jobs that they depend on have ended.
+    """Unblock or cancel children, now that their parents have ended.
 
     `edges` lists the dependencies as (child, parent, required outcome, actual outcome). `flags` has the children that
     are still waiting, which the caller must have locked.
 
-    Returns the children that the caller must process further:
-
-    - cancelled children
-    - unblocked children that must still pass a concurrency limit, a rate limit or fair scheduling among tenants
+    Returns the children that the caller must process further: the cancelled ones, and the unblocked ones that must
+    still pass a limit or fair sharing.
     """
     if not edges:
         return []
@@ -503,13 +477,7 @@ class ChildFanOut:
         self._remaining = MAX_CHILDREN_NOTIFIED
 
     def take_chunk(self, outcomes: Mapping[bytes, str], failing: Collection[bytes]) -> SqlScript[list[Row]]:
-        """Choose which dependent jobs this transaction updates, now that the jobs that they waited for have ended.
-
-        There may be too many for one transaction. In that case, this saves where it stopped, and a later transaction
-        continues from there.
-
-        Returns the chosen jobs as (dependent job, ended job).
-        """
+        """Return the (child, parent) pairs that this transaction updates, and save where it stopped if more remain."""
         ends = {**outcomes, **dict.fromkeys(failing, FAILURE)}
         rows = [
             {"parent_id": p, "outcome": ends[p], "most": NO_LIMIT if p in failing else self._remaining + 1}
@@ -532,13 +500,10 @@ class ChildFanOut:
         return chunk
 
     def _first_chunk(self, edges: list[Row], failing: Collection[bytes]) -> list[Row]:
-        """Choose which dependent jobs to update now, when there are too many for one transaction.
+        """Choose which (child, parent) pairs to update now, when there are too many for one transaction.
 
-        `edges` lists (dependent job, parent) pairs. `failing` lists the unfinished batches in which a job has just
-        failed.
-
-        The failure handlers of those batches come first, and are all chosen, however many there are. The other jobs
-        follow parent by parent, starting with the parent that has the fewest dependent jobs. Ties are broken by id.
+        The failure callbacks of the batches in `failing` come first, and are all chosen. The other jobs follow parent
+        by parent, starting with the parent that has the fewest children. Ties are broken by id.
         """
         sizes = Counter(parent for _, parent in edges)
         order = sorted(edges, key=lambda edge: (edge[1] not in failing, sizes[edge[1]], edge[1], edge[0]))

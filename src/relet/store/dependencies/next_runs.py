@@ -40,9 +40,7 @@ from relet.store.dependencies.waits import waits_apart_from_key, waits_for, wait
 def edge_params(
     child: bytes, parent: bytes, place: int, need: ParentEnd = ParentEnd.END, *, hold: bool = False
 ) -> dict[str, Any]:
-    """Return the SQL parameters with which the statement `enqueue_edge` stores one dependency of a child job on a
-    parent.
-    """
+    """Return the parameters with which the statement `enqueue_edge` stores one dependency."""
     return {"child_id": child, "parent_id": parent, "place": place, "need": need.value, "hold": int(hold)}
 
 

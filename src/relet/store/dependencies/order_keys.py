@@ -40,12 +40,12 @@ _Age = tuple[int, bytes, bytes]
 
 
 def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
-    """Return (job id, order key) for each job that must run in order with other jobs of the same key."""
+    """Return (job id, order key) for each job that has an order key."""
     return [(job.id, job.options.order) for job in jobs if job.options.order is not None]
 
 
 def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
-    """Put each new job in line behind the jobs with the same order key, so that they run one at a time.
+    """Put each new job at the end of its line.
 
     `jobs` holds (job id, order key) pairs, in the order in which to run them. A job is ignored unless the caller has
     just inserted it into the table `waiting`.
@@ -60,23 +60,20 @@ def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
 
 
 def start(keys: Iterable[str]) -> SqlScript[Heads]:
-    """Choose the first job to run for each of these order keys, unless one is chosen already.
-
-    Jobs with the same order key, such as `account:7`, run one at a time.
-    """
+    """Choose the head of each of these lines, unless it has one already."""
     return (yield from _advance((yield from _lock_or_create(keys))))
 
 
 def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[Heads]:
-    """Put retried jobs back in line with the other jobs that have the same order key, such as `account:7`.
+    """Put retried jobs back in their lines.
 
     `jobs` maps job ids to order keys. The caller must just have written these jobs to the table `waiting`.
 
     A retried job normally goes to the back of the line. But if a job ahead of it depends on it, neither could run. The
     jobs in `awaited` have such dependent jobs, and therefore go to the front.
 
-    They overtake the line's first job only if it is still waiting for its dependencies. Raises Contended if another
-    transaction has locked that job.
+    They overtake the head only if it is still waiting for its dependencies. Raises Contended if another transaction has
+    locked the head.
     """
     yield SqlStep("order_requeue", [{"job_id": job_id} for job_id in jobs])
     yield from join([(job_id, key) for job_id, key in jobs.items() if job_id not in awaited])
@@ -144,8 +141,8 @@ def _merged_front(waiting: Sequence[_Age], restored: Sequence[_Age]) -> list[byt
 def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
     """Find retried jobs that may be deadlocked with a job that depends on them.
 
-    For example, jobs A and B share an order key, so they run one at a time, and B depends on A. If A is retried just as
-    B is enqueued, A can end up behind B instead of ahead of it. A then waits for its turn, while B waits for A.
+    For example, jobs A and B share an order key, and B depends on A. If A is retried just as B is enqueued, A can end
+    up behind B instead of ahead of it. A then waits for its turn, while B waits for A.
 
     `parents` holds the ids of the jobs and batches to check. The result maps each id to its stuck jobs, such as A.
     """
@@ -158,13 +155,9 @@ def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
 
 
 def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
-    """Break deadlocks by moving retried jobs ahead of the other jobs with their order key.
+    """Break the deadlocks that `overtaken` finds, by moving the retried jobs to the front of their lines.
 
-    Jobs with the same order key run one at a time. Suppose that the retried job A is queued behind job B, and B depends
-    on A. Neither can run until A moves to the front.
-
-    `parents` holds the ids of the jobs and batches to check. If A is locked by another transaction, it is skipped. If B
-    is locked, this raises Contended.
+    A retried job that another transaction has locked is skipped. Raises Contended if the job ahead of it is locked.
     """
     late = sorted(set[bytes]().union(*(yield from overtaken(parents)).values()))
     held = yield SqlStep("order_lock_waiting", [{"job_id": job_id} for job_id in late], fetch=True)
@@ -173,48 +166,30 @@ def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
 
 
 def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Lock the order keys of these jobs, so that no other transaction can change which job runs next.
-
-    Jobs with the same order key, such as `account:7`, run one at a time. A key is locked only if the given job is the
-    first in its line. Returns {job id: order key} for the locked keys.
-    """
+    """Lock the lines of which these jobs are the heads, and return {job id: order key} for those lines."""
     rows = yield SqlStep("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 
 
 def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
-    """Unblock the jobs that are next in line behind these ended jobs.
-
-    Jobs with the same order key run one at a time. Returns the unblocked jobs that the caller must still move to the
-    state `ready`.
-    """
+    """Unblock the jobs that are next in line behind these ended jobs. Return those that the caller must make ready."""
     rows = yield SqlStep("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return (yield from _advance(sorted(key for (key,) in rows)))
 
 
 def continuing(dead: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    """Return the dead jobs that do not block the later jobs with the same order key.
-
-    A dead job blocks those jobs by default, but not if its option `order_continues` is set.
-    """
+    """Return the dead jobs that do not block their lines, because their option `order_continues` is set."""
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
 def _lock_or_create(keys: Iterable[str]) -> SqlScript[list[str]]:
-    """Lock the database row of each order key, and create the rows that are missing.
-
-    Jobs with the same order key run one at a time, and the row records which job is first. Returns the keys of the new
-    rows, which name no job yet.
-    """
+    """Lock the row of each line, and create the missing rows. Return the keys of the new rows, which have no head."""
     return [key for (key,) in (yield SqlStep("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True))]
 
 
 def _advance(keys: Sequence[str]) -> SqlScript[Heads]:
-    """Choose the next job to run for each of these order keys, and delete the keys that have no jobs left.
-
-    Jobs with the same order key run one at a time. The caller must have locked the keys.
-    """
+    """Choose the next head of each of these lines, which the caller has locked, and delete the empty lines."""
     if not keys:
         return {}
     new_heads = yield SqlStep("order_advance", [{"keys": _json(keys)}], fetch=True)

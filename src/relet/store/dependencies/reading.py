@@ -67,7 +67,6 @@ class DependencyReading(StoreMethods):
 
 
 def parents_of(tx: Tx, job_id: bytes, limit: int) -> list[EdgeRow]:
-    """Return a job's dependencies on its parents, within an open transaction."""
     return [_edge_row(row) for row in tx.all("insight_parents", job_id=job_id, limit=page_size(limit))]
 
 

@@ -60,11 +60,7 @@ Each job state has its own table, so a search can miss a job that changes its st
 """
 
 RETRY_DELAYS_US = (5_000, 25_000)
-"""The delays between attempts to link a new job to the jobs that it depends on.
-
-An attempt fails if another transaction has locked those jobs. If all attempts fail, a worker makes the link later, in
-the background.
-"""
+"""The delays between attempts to resolve a new job whose parents are locked. If all fail, a worker does it later."""
 
 MAX_AWAITED_VISITS = 200
 """The most jobs to examine when searching a job's direct and indirect dependencies for jobs that are ready to run."""
@@ -76,7 +72,7 @@ _MARK_STATEMENTS = ("parent_mark_running", "parent_mark_waiting", "parent_mark_s
 
 
 class _ResolveResult(NamedTuple):
-    """The result of one transaction that connects new jobs to the jobs that they depend on."""
+    """The result of one transaction that resolves new jobs."""
 
     found: int
     busy_parents: set[bytes]
@@ -442,24 +438,15 @@ def _recount_batch(tx: Tx, batch: bytes) -> bool:
 
 
 MAX_JOBS_STARTED = 2_000
-"""Roughly how many newly enqueued jobs with an order key one transaction handles.
-
-Jobs with the same order key run one at a time. The transaction unblocks each job that is the first with its key.
-"""
+"""Roughly how many newly enqueued jobs with an order key one transaction handles."""
 
 
 class OrderKeyMethods(StoreMethods):
-    """Store methods for order keys. Jobs with the same order key run one at a time, in the order of their commits.
-
-    Only the first of them is ever scheduled, ready or running. Method names call the jobs of one key a "line".
-    """
+    """Store methods for lines. Their jobs run in commit order, and only the head can be scheduled, ready or running."""
 
     @retry_transient
     def release_line(self, job_id: bytes) -> bool:
-        """Unblock the jobs that must run in order after this job. The job itself is left unchanged.
-
-        Returns False if the job is not the first among the jobs with its order key.
-        """
+        """Unblock the jobs in line behind this job, which is left unchanged. Return False if it is not the head."""
         with self._db.write() as tx:
             is_head = bool(run_script(tx, order_keys.lock([job_id])))
             advance(tx, order_keys.leave([job_id]))
@@ -475,13 +462,10 @@ class OrderKeyMethods(StoreMethods):
             return is_dead
 
     def sweep_lines(self, after: str, limit: int) -> str | None:
-        """Unblock jobs that are stuck waiting for an earlier job that has already finished.
+        """Unblock the lines that are stuck behind a head that has already finished.
 
-        Jobs with the same order key run one after another. The next one can get stuck if an older version of Relet, or
-        the application's own transaction, finished the previous one.
-
-        One call checks up to `limit` order keys, starting after the key `after`. Returns the key to continue from, or
-        None at the end.
+        That can happen if an older version of Relet, or the application's own transaction, finished the head. One call
+        checks up to `limit` order keys after the key `after`. Returns the key to continue from, or None at the end.
         """
         with self._db.read() as tx:
             page = tx.all("order_heads", after=after, limit=limit)
@@ -493,10 +477,10 @@ class OrderKeyMethods(StoreMethods):
 
 
 def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> None:
-    """Repair order keys that are stuck: their first job has ended, but the next job was never unblocked.
+    """Repair the lines whose head has ended without unblocking the next job.
 
-    Jobs with the same order key run one at a time. Each row of `stalled` is (order key, id of its first job,
-    has_ended). If `has_ended` is false, the first job is a dead letter whose options let the later jobs continue.
+    Each row of `stalled` is (order key, head's id, has_ended). If `has_ended` is false, the head is a dead letter whose
+    options let the later jobs continue.
     """
     chosen = selection.take(stalled, "order key")
     ended = [head for _, head, has_ended in chosen if has_ended]
@@ -506,11 +490,7 @@ def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> No
 
 
 def start_selected_lines(tx: Tx, selection: Selection) -> int:
-    """Unblock new jobs that have no earlier job with the same order key to wait for.
-
-    Jobs with the same order key run one at a time. `selection` chooses which keys to process, and can skip keys that
-    cause errors. Return the number of keys processed.
-    """
+    """Unblock the new heads of the lines that `selection` allows. Return the number of keys processed."""
     arrivals: dict[bytes, str] = dict(tx.all("isolated_arrivals", limit=selection.read_limit))  # type: ignore[arg-type]  # two columns
     candidates = [(key, arrival) for arrival, keys in arrivals.items() for key in _keys_or_text(keys)]
     chosen = selection.take(candidates, "order key")
@@ -539,10 +519,7 @@ def _keys_or_text(keys: str) -> list[str]:
 
 
 def start_arrivals(tx: Tx, limit: int) -> int:
-    """Unblock each newly enqueued job that is the first with its `order` key.
-
-    Jobs with the same order key run one at a time. Returns the number of new jobs that were checked.
-    """
+    """Unblock each newly enqueued job that is the head of its line. Return the number of new jobs that were checked."""
     taken = list[dict[str, bytes]]()
     jobs = 0
     for arrival, size in tx.all("order_arrivals", limit=limit):
@@ -555,9 +532,6 @@ def start_arrivals(tx: Tx, limit: int) -> int:
 
 
 def advance(tx: Tx, steps: SqlScript[order_keys.Heads]) -> None:
-    """Unblock the jobs whose turn has come, among jobs that share an order key and so run one at a time.
-
-    `steps` is a generator of SQL statements that returns those jobs, for example `order_keys.leave(ended_job_ids)`.
-    """
+    """Run `steps`, such as `order_keys.leave(ended_job_ids)`, and unblock the new heads that it returns."""
     if heads := run_script(tx, steps):
         run_script(tx, consequences(run_script(tx, release_jobs(heads))))

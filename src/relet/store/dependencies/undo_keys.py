@@ -25,19 +25,11 @@ from relet.store.db.options import with_changes
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]
-"""Maps a job's id to the id of the job that inherits its place in line.
-
-For example, a flow fails while other jobs are waiting to run after it. Its undo job inherits its place, so those jobs
-keep waiting until the flow has been undone.
-"""
+"""Maps a job's id to the id of the job that inherits its place in line, such as a failed flow's undo job."""
 
 
 def inherit_keys(flow_ids: Iterable[bytes], *, joins_last: bool = True) -> SqlScript[Successors]:
-    """Copy each failed flow's unique key and order key to its undo job, which reverses the flow's steps.
-
-    Later jobs with those keys then keep waiting until the undo is done. Call this before they are unblocked.
-
-    Jobs with the same order key run one at a time, so the undo job needs a place in their line:
+    """Copy each failed flow's unique key and order key to its undo job. Call this before later jobs are unblocked.
 
     - If the flow was first in line, the undo job takes its place. Doing that now could deadlock, so these pairs are
       returned as {flow id: undo job id}. Pass them to `pass_lines` later in the transaction.
@@ -66,22 +58,16 @@ def inherit_keys(flow_ids: Iterable[bytes], *, joins_last: bool = True) -> SqlSc
 
 
 def blocking_flows(undo_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Return the dead flows that must block later jobs again, now that their undo jobs (`undo_ids`) have ended.
+    """Return {undo job id: flow id} for the dead flows that block their lines again, now that their undo has ended.
 
-    Jobs with the same order key run one at a time, and a dead job blocks the later ones. A dead flow does so even after
-    its steps have been undone, unless it has the option `order_continues`.
-
-    The result is {undo job id: flow id}.
+    A dead flow blocks its line unless it has the option `order_continues`.
     """
     rows = yield SqlStep("undo_dead_flow", [{"job_id": undo_id} for undo_id in undo_ids], fetch=True)
     return {undo_id: flow_id for undo_id, flow_id, options in rows if not options_of(options).order_continues}
 
 
 def pass_lines(successors: Mapping[bytes, bytes], also_lock: Sequence[bytes] = ()) -> SqlScript[None]:
-    """Let one job take over another job's place as first in line for an order key.
-
-    Jobs with the same order key run one at a time. For example, a failed flow hands its place to the job that undoes
-    its steps. `successors` is {old job id: new job id}.
+    """Let one job take over another job's place as first in line. `successors` is {old job id: new job id}.
 
     If the transaction will change other order keys too, pass the first job of each as `also_lock`. All the keys are
     then locked together, which avoids deadlocks.

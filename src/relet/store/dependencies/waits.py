@@ -40,10 +40,7 @@ MoreWaits = Callable[[Collection[bytes]], SqlScript[set[bytes]]]
 
 
 def waits_for(waiters: Collection[bytes], awaited: bytes, more_waits: MoreWaits | None = None) -> SqlScript[bool]:
-    """Return whether any job or batch in `waiters` waits for the job `awaited`, directly or indirectly.
-
-    The result is also True if `waiters` contains `awaited` itself.
-    """
+    """Return whether any job or batch in `waiters` is the job `awaited`, or waits for it directly or indirectly."""
     return (yield from _Search({awaited}, more_waits=more_waits).starting_at(waiters))
 
 
@@ -78,11 +75,7 @@ def _holders_of_dead_jobs_keys(job_ids: Collection[bytes]) -> SqlScript[set[byte
 
 
 def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether a new job with this order key would end up waiting for a job or batch in `awaited`.
-
-    Jobs with the same order key run one at a time. The new job would therefore wait for all earlier ones, and
-    indirectly for their dependencies.
-    """
+    """Return whether a new job with this order key would wait, even indirectly, for a job or batch in `awaited`."""
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
@@ -155,11 +148,7 @@ class _Search:
         """
         self._target_positions: list[Row] | None = None
         self._searched_before: dict[str, int] = {}
-        """Remembers which jobs of each order key the search has already visited, so that it visits none twice.
-
-        Jobs with the same order key run one at a time, and are numbered in that order. For example, `{"account:7": 5}`
-        means that the jobs of "account:7" with numbers below 5 have been visited.
-        """
+        """For each order key, the position in its line below which the search has already visited all jobs."""
         self._unplaced: dict[bytes, str] | None = None
 
     def starting_at(
@@ -203,10 +192,9 @@ class _Search:
         return awaited
 
     def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
-        """Return the jobs that are ahead of position `place` among the jobs with this order key.
+        """Return the jobs that are ahead of position `place` in this order key's line.
 
-        A job at that position waits for all of them, so the search for a cycle must visit them. Jobs that cannot add
-        anything to the search are left out, such as those already visited.
+        Jobs that cannot add anything to the search are left out, such as those already visited.
         """
         start = self._searched_before.get(key, _LINE_START)
         if place <= start:
@@ -221,10 +209,9 @@ class _Search:
         return {job_id for (job_id,) in rows}
 
     def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
-        """Return the jobs that a new job with this order key would have to wait for.
+        """Return the unvisited jobs that a new job with this order key would have to wait for.
 
-        The search for a cycle visits these jobs next, so those already visited are left out. If this transaction has
-        already inserted the new job, pass its id as `job_id`.
+        If this transaction has already inserted the new job, pass its id as `job_id`.
         """
         ahead = yield from self._ahead_of_position(key, _LINE_END)
         for other, other_key in (yield from self._unplaced_jobs()).items():
@@ -254,10 +241,7 @@ def _earlier_duplicates(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
 
 
 def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
-    """Return the jobs that keep these flows from enqueueing a child job.
-
-    If another job already has the child's unique key, the flow waits for that job.
-    """
+    """Return the jobs that hold the unique key of a child job that one of these flows wants to enqueue."""
     reasons = yield from _fetch("waits_refused_children", flows)
     holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
     return {job_id for job_id, *_ in (yield from _fetch("unique_key_of", holders))}

@@ -1,3 +1,1 @@
-"""Store the state of flows: their steps, the events and child jobs that wake them, and the jobs that undo
-their steps.
-"""
+"""Store the state of flows: their steps, the events and child jobs that wake them, and their undo jobs."""

@@ -76,10 +76,7 @@ def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
 
 
 def deliver_pending_events(tx: Tx, selection: Selection) -> int:
-    """Deliver new events to the flow steps that are waiting for them.
-
-    Returns the number of deliveries. An event that no step was waiting for counts as one delivery.
-    """
+    """Deliver new events, and return the number of deliveries. An event for which no step waits counts as one."""
     limit = selection.limit
     waits: list[Row] = []
     delivered: list[bytes] = []
@@ -106,15 +103,12 @@ def deliver_to_selected_flows(event_id: bytes, tx: Tx, selection: Selection) -> 
 
 
 def _answer_waits(tx: Tx, waits: Sequence[Row]) -> list[Row]:
-    """Give each of these waiting flow steps the earliest event that matches it. Return the ids of the events used."""
+    """Answer each of these waits with the earliest event that matches it. Return the ids of the events used."""
     return tx.each("step_answer_event", [wait_params(row) | _ANSWERED for row in sorted(set(waits))]) if waits else []
 
 
 def answer_new_waits(tx: Tx, selection: Selection) -> int:
-    """Check whether the flow steps that have just begun to wait can continue at once. Return how many were checked.
-
-    A step can continue if its event has already occurred, or if its child job has already ended.
-    """
+    """Answer the new waits whose event has occurred or whose child job has ended. Return how many were checked."""
     records = selection.take(tx.all("step_unchecked", limit=selection.read_limit), "flow")
     # If a step waits for a child job that another transaction has locked, check the step later.
     # That transaction may be finishing the child job right now, and would not know to wake this step.
@@ -128,10 +122,7 @@ def answer_new_waits(tx: Tx, selection: Selection) -> int:
 
 
 def wake_flows(tx: Tx, selection: Selection) -> int:
-    """Resume suspended flows whose event has arrived or whose child job has ended.
-
-    Returns the number of waiting steps that were handled.
-    """
+    """Resume the suspended flows that have an answered wait. Return the number of waits that were handled."""
     answers = selection.take(tx.all("step_answered", limit=selection.read_limit), "flow")
     if answers:
         tx.many("step_unmark", [step_key_params(row) for row in answers])
@@ -194,9 +185,8 @@ class EventRetentionMethods(StoreMethods):
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
         """Delete flow events that are older than `older_us`, and return how many were deleted.
 
-        An event is kept if a job could still receive it, or if a flow's cursor has not passed it yet. The argument
-        `horizon` identifies the oldest event that a job could still receive. By default it is looked up with
-        `event_horizon()`.
+        An event is kept if a job could still receive it, or if a flow's cursor has not passed it yet. `horizon`
+        defaults to `event_horizon()`.
         """
         horizon = horizon or self.event_horizon()
         # Find the events to delete before opening the write transaction, because the search can be slow.

@@ -16,29 +16,24 @@ from relet.store.dependencies.waits import waits_for
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the id of an unfinished job that undoes a flow's steps, or None if there is none.
-
-    The flow is identified by its task name (`task`) and its unique key (`key`).
-    """
+    """Return the id of the unfinished undo job of a flow with this task and unique key, or None."""
     rows = yield SqlStep("undo_with_key", [{"task": task + UNDO_SUFFIX, "key": key}], fetch=True)
     return rows[0][0] if rows else None
 
 
 def undo_ahead_of(flow_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Check whether a new flow must wait because an earlier flow with the same unique key is being undone.
+    """Return the id of the undo job that a new flow must wait for, or None if the flow may start.
 
-    Returns the id of the undo job to wait for, or None if the new flow may start. If the undo job is itself waiting for
-    the new flow, the result is None, to avoid a deadlock.
+    If the undo job is itself waiting for the new flow, the result is None, to avoid a deadlock.
     """
     undo_id = yield from undo_holding(task, key)
     return None if undo_id is None or (yield from waits_for([undo_id], flow_id)) else undo_id
 
 
 def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
-    """Keep flows from continuing while an earlier flow with the same unique key is being undone.
+    """Make each of these flows depend on the undo job of an earlier flow with its unique key, if there is one.
 
-    Each affected flow is made to depend on the earlier flow's undo job. Call this right after the flows in `flow_ids`
-    change from `running` to `scheduled`.
+    Call this right after the flows change from `running` to `scheduled`.
     """
     for flow_id, task, options in (yield SqlStep("flow_unique_key", [{"job_id": job} for job in flow_ids], fetch=True)):
         if undo_id := (yield from undo_ahead_of(flow_id, task, options_of(options).unique or "")):

@@ -27,20 +27,13 @@ CURSOR_ROUND = 0
 
 
 def assign_positions(tx: Tx) -> None:
-    """Number the newly committed events, which fixes the order in which flows receive them.
-
-    Call this before locking the row of any flow step.
-    """
+    """Number the newly committed events in the order of their delivery. Call this before locking any step's row."""
     tx.all("event_positions_lock")
     tx.run("event_positions_assign")
 
 
 def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
-    """Number the newly committed events, which fixes the order in which flows receive them.
-
-    `names` holds the names of steps that wait for events. To avoid taking a lock, this does nothing if all events with
-    the awaited names are already numbered.
-    """
+    """Call `assign_positions`, unless all events that the steps in `names` await are numbered. That avoids a lock."""
     if tx.each("event_named_without_position", [{"event": event} for event in {event_of(name) for name in names}]):
         assign_positions(tx)
 

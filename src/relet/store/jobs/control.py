@@ -81,10 +81,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             return {job_id: states[job_id] for job_id in (*job_ids, *sorted(jobs))}
 
     def honour_cancels(self, limit: int) -> int:
-        """Cancel the jobs that got a cancel request while running, but were queued again, for example for a retry.
-
-        Returns the number of jobs cancelled.
-        """
+        """Cancel the jobs that got a cancel request while running, but were queued again. Return their number."""
         return min(limit, sum(self._write_batch("cancel requests", _honour_cancels, limit)))
 
     @retry_transient
@@ -217,10 +214,7 @@ def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes]) -> list[Mov
 
 
 def _clear_finished(tx: Tx, job_ids: Sequence[bytes]) -> dict[bytes, State | None]:
-    """Return the final state of each of these jobs that has finished, and delete its cancel request.
-
-    A job that does not exist is returned with None.
-    """
+    """Return the state of each finished job, or None for a missing one, and delete their cancel requests."""
     states = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(job_ids))}
     ended = {job_id: states.get(job_id) for job_id in job_ids if job_id not in states or states[job_id].ended}
     if ended:

@@ -280,8 +280,7 @@ def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[byte
 class KeyOwners:
     """Corrects the dependencies between jobs that are enqueued together, when some of the jobs are duplicates.
 
-    Suppose that job B depends on job A, but A is not created because an existing job has its unique key or
-    idempotency key. B must then wait for that existing job.
+    A duplicate is not created, because an existing job has its unique key or idempotency key.
     """
 
     def __init__(self, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> None:
@@ -309,11 +308,7 @@ class KeyOwners:
         return job if placed == job.after else replace(job, after=placed)
 
     def _holders_for_batch(self, batch: bytes) -> Iterator[bytes]:
-        """Yield the ids of existing jobs that do part of this new batch's work, without being members of it.
-
-        If a job of the batch has the same unique key as an existing job, it is not created. The existing job runs in
-        its place.
-        """
+        """Yield the existing jobs that run in place of this new batch's duplicates, without being members of it."""
         if self._members is None:
             self._members = {}
             for job in self._jobs:
@@ -375,16 +370,11 @@ def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> S
 
 
 def starts_waiting(job: NewJob) -> bool:
-    """Return whether a new job starts in the state `waiting`.
-
-    That is the case if it depends on other jobs, uses a named concurrency or rate limit, or goes to a queue in which
-    tenants take turns.
-    """
+    """Return whether a new job starts in `waiting`, for its parents, for a named limit or for its tenant's turn."""
     return job.waits or has_share(job)
 
 
 def queue_closed_error(name: str, by: str, reason: str) -> Refused:
-    """Build the error for an enqueue into a closed queue."""
     why = f" ({reason})" if reason else ""
     return Refused(
         f"Queue {name!r} was closed by {by}{why}. Nothing was enqueued. {resume_advice('Open it again with', name, by)}"
@@ -408,10 +398,7 @@ def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
 
 
 def take_keys(jobs: Sequence[NewJob]) -> SqlScript[dict[bytes, Enqueued]]:
-    """Store the jobs' idempotency keys, and return the answer for each job whose key an earlier job has.
-
-    That earlier job may be in the store or in `jobs`.
-    """
+    """Store the jobs' idempotency keys. Return an answer for each job whose key a stored job or an earlier one has."""
     free = {job.idempotency_key: job.id for job in reversed(jobs) if job.idempotency_key is not None}
     owners: dict[str, bytes] = {}
     # Repeat if a key was deleted between the two statements. Sorting keeps two enqueues from deadlocking.

@@ -32,10 +32,7 @@ class HoldMethods(StoreMethods):
     """Store methods that pause or throttle a customer, and postpone and wake its jobs."""
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
-        """Pause a customer's jobs, or throttle them to a rate.
-
-        Replaces any earlier pause or throttle of that customer.
-        """
+        """Pause a customer's jobs, or throttle them to a rate. Replaces any earlier hold of that customer."""
         settings = {"rate": rate, "until_at": until_at, "by": storable(by), "reason": storable(reason)}
         self._write_one("hold_put", key=hold_name(field, value), field=field, value=value, **settings)
 
@@ -45,11 +42,7 @@ class HoldMethods(StoreMethods):
 
     @retry_transient
     def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
-        """Postpone jobs because their customer is paused or throttled, and return the ids of the postponed jobs.
-
-        `hold` is the name of that pause or throttle. Only jobs that are ready, or that wait for a per-key limit, are
-        affected.
-        """
+        """Postpone the given jobs that are ready or wait for a per-key limit, under this hold. Return their ids."""
         with self._db.write() as tx:
             pending, _ = lock_pending_jobs(tx, job_ids)
             waiting = job_params(job.job_id for job in pending if job.state is State.WAITING)
@@ -63,10 +56,7 @@ class HoldMethods(StoreMethods):
 
     @retry_transient
     def wake_held(self, limit: int) -> int:
-        """Wake jobs that were postponed for a paused or throttled customer, if they may run now.
-
-        Wakes at most `limit` jobs per customer, and returns the total number.
-        """
+        """Wake up to `limit` postponed jobs per customer, if their hold lets them run now. Return the total number."""
         holds = [(CustomerHold(*row), now) for *row, now, has_jobs in self._read_rows("hold_rows") if has_jobs]
         woken: list[int] = []
         for hold, now in holds:
@@ -76,10 +66,7 @@ class HoldMethods(StoreMethods):
 
 
 def mark_held(tx: Tx, claims: Sequence[Claim]) -> tuple[Claim, ...]:
-    """Check newly claimed jobs for customers that are paused or throttled.
-
-    Returns all the claims, with the field `hold` set on those that the worker must postpone.
-    """
+    """Return all these new claims, with the field `hold` set on those that the worker must postpone."""
     return apply_holds(claims, starmap(CustomerHold, tx.all("hold_active"))) if claims else ()
 
 
@@ -150,8 +137,5 @@ class HoldReading(StoreMethods):
         return [CustomerJob(state.value, task, args, options) for task, args, options in rows]
 
     def customer_usage(self, since_at: int, cap: int) -> list[CustomerUsage]:
-        """Return the resource usage, such as tokens, that jobs have reported since `since_at`, for totals by customer.
-
-        Only the newest `cap` reports are read.
-        """
+        """Return the newest `cap` usage reports since `since_at`, so that they can be totalled by customer."""
         return list(map(CustomerUsage._make, self._read_rows("customer_usage", since_at=since_at, cap=cap)))

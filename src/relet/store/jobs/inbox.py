@@ -47,7 +47,7 @@ _REFUSALS = (Refused, NotFound, UsageError)
 
 
 class InboxMethods(StoreMethods):
-    """The store method that creates jobs from the rows that SQL clients insert into the table `inbox`."""
+    """The store method that creates jobs from the inbox."""
 
     def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
         """Turn up to `limit` of the oldest rows of the table `inbox` into jobs. Invalid rows become dead letters.
@@ -64,14 +64,10 @@ class InboxMethods(StoreMethods):
 
 
 class InboxReading(StoreMethods):
-    """Summarizes the table `inbox`, into which other programs insert rows to enqueue jobs with plain SQL."""
+    """The query that summarizes the inbox."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
-        """Summarize the rows that SQL clients have inserted into the table `inbox` to enqueue jobs.
-
-        Reads at most `cap` rows, oldest first, and groups them by task and reason for waiting. The longest-waiting
-        group comes first.
-        """
+        """Group the oldest `cap` rows of the inbox by task and reason for waiting, the longest-waiting group first."""
         return [
             InboxGroup(task.decode(errors="replace") if isinstance(task, bytes) else task, *rest)
             for task, *rest in self._read_rows("inbox_groups", cap=cap)
@@ -122,10 +118,7 @@ def _build_jobs(
 
 
 def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob], were_closed: set[str]) -> set[InboxRow]:
-    """Return the inbox rows whose queue is closed or is in `were_closed`, and mark them to wait until it is open.
-
-    SQL clients insert these rows into the table `inbox` in order to enqueue jobs.
-    """
+    """Return the inbox rows whose queue is closed or is in `were_closed`, and mark them to wait until it is open."""
     closed = closed_among(tx, {job.queue for job in jobs.values()})
     waiting = {row for row, job in jobs.items() if job.queue in closed or job.queue in were_closed}
     if waiting:
@@ -140,7 +133,7 @@ def closed_among(tx: Tx, names: Collection[str]) -> set[str]:
 
 
 def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[InboxRow]) -> dict[InboxRow, Exception]:
-    """Enqueue the jobs that SQL clients have inserted into the table `inbox`, and return the error for each bad row.
+    """Enqueue the jobs of these inbox rows, and return the error for each bad row.
 
     All jobs are first tried in one enqueue, in order. One bad job makes that fail, so the list is halved repeatedly to
     find it.
@@ -163,10 +156,7 @@ def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[
 
 @contextmanager
 def _undone_if_refused(tx: Tx) -> Generator[None]:
-    """Run the block in a savepoint, so that a refused enqueue rolls back only the block's writes.
-
-    Any other error rolls back the whole transaction.
-    """
+    """Roll back only the block's writes if an enqueue is refused. Any other error rolls back the whole transaction."""
     tx.connection.execute("savepoint relet_inbox")
     try:
         yield

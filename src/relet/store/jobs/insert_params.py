@@ -11,10 +11,7 @@ from relet.job.job import NewBatch, NewJob, encode_options
 from relet.store.dependencies.next_runs import edge_params
 
 CHUNK = 2_000
-"""The number of jobs per statement on PostgreSQL.
-
-The next chunk is prepared while the server writes the current one.
-"""
+"""The number of jobs per statement on PostgreSQL. The next chunk is prepared while the server writes this one."""
 _NO_RUN_AT = -(2**63)
 
 
@@ -54,15 +51,11 @@ def edge_params_of(job: NewJob) -> list[dict[str, Any]]:
 
 
 def batch_params(batch: NewBatch, total: int, cancelled: int = 0) -> dict[str, Any]:
-    """Return the SQL parameters for inserting a new batch of jobs."""
     return {"batch_id": batch.id, "label": batch.label, "total": total, "cancelled": cancelled}
 
 
 def group_by_flags(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
-    """Group jobs by `job.flags`, which records the features that a job uses, such as a unique key.
-
-    A bulk insert on PostgreSQL takes a single `flags` value for all of its jobs.
-    """
+    """Group jobs by `job.flags`, because a bulk insert on PostgreSQL takes a single value for all of its jobs."""
     groups: dict[int, list[NewJob]] = {}
     for job in jobs:
         groups.setdefault(job.flags, []).append(job)

@@ -77,9 +77,7 @@ class MutedReading(StoreMethods):
     """The query that lists the kinds of failure whose dead letters are resolved automatically."""
 
     def muted(self) -> list[MutedRow]:
-        """Return the failure causes whose dead letters are resolved automatically ("muted"), most recently
-        muted first.
-        """
+        """Return the muted failure causes, most recently muted first."""
         with self._db.read() as tx:
             return _read_muted(tx)
 
@@ -89,10 +87,7 @@ def _read_muted(tx: Tx) -> list[MutedRow]:
 
 
 def _reopen(tx: Tx, muted: MutedRow) -> int:
-    """Mark dead letters as unresolved again when their error is unmuted, and return how many changed.
-
-    This affects only the dead letters that Relet resolved automatically while the error was muted.
-    """
+    """Mark the dead letters that this mute has resolved automatically as unresolved again. Return how many changed."""
     causes = group_by_cause(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=MAX_DEAD_EXAMINED))
     jobs = [job_id for cause in causes if cause.key == muted.cause for job_id in cause.jobs]
     return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0

@@ -50,8 +50,7 @@ class ReorderMethods(StoreMethods):
     """
 
     def prioritize(self, job_id: bytes, priority: int) -> State | None:
-        """Change the priority of any job that is waiting to run (waiting, scheduled or ready), including a pending
-        retry.
+        """Change the priority of a waiting, scheduled or ready job, including a pending retry.
 
         A ready job goes behind the other jobs of its new priority. A running or finished job is left unchanged. Returns
         the state that the job was in, or None if it does not exist.
@@ -84,8 +83,7 @@ class ReorderMethods(StoreMethods):
     ) -> dict[bytes, State | None]:
         """Reschedule many jobs in one transaction, as `snooze` does for one job.
 
-        If a job is postponed past its expiry or deadline, that expiry or deadline is removed. To restore it when you
-        reverse the postponement, pass the old values as `limits`.
+        To restore the removed expiries and deadlines when you reverse a postponement, pass the old values as `limits`.
         """
         with self._db.write() as tx:
             self._lock_keys_first(tx, due)
@@ -115,10 +113,7 @@ def job_params(job_ids: Iterable[bytes]) -> list[Params]:
 
 
 def lock_pending_jobs(tx: Tx, job_ids: Iterable[bytes]) -> tuple[list[PendingJob], dict[bytes, State | None]]:
-    """Lock the jobs that are waiting, scheduled or ready. Return them, sorted by id, and the state of every given job.
-
-    The state is None if the job does not exist.
-    """
+    """Lock the pending jobs. Return them, sorted by id, and the state of every given job, or None if it is missing."""
     jobs: list[PendingJob] = []
     states: dict[bytes, State | None] = {}
     remaining: list[bytes] = sorted(set(job_ids))
@@ -187,10 +182,9 @@ def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
 
 
 def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
-    """Remove the delay of these jobs. They may still have to wait for other jobs, or for a concurrency or rate limit.
+    """Remove the delay of these jobs, and return their state changes, which the caller must pass to `consequences`.
 
-    Return the jobs' state changes. These can affect other jobs, which the caller must update by calling
-    `consequences(changes)`.
+    The jobs may still have to wait for other jobs, or for a concurrency or rate limit.
     """
     waiting, scheduled, _ = _by_state(jobs, [{"job_id": job.job_id, "run_at": None} for job in jobs])
     yield SqlStep("reorder_due", waiting)
