@@ -264,13 +264,15 @@ def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> SqlS
 
 
 def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScript[list[Moved]]:
-    """Unblock or cancel children, now that their parents have ended.
+    """Unblock or cancel child jobs, now that the parent jobs that they depend on have ended.
 
     `edges` lists the dependencies as (child, parent, required outcome, actual outcome). `flags` has the children that
     are still waiting, which the caller must have locked.
 
-    Returns the children that the caller must process further: the cancelled ones, and the unblocked ones that must
-    still pass a limit or fair sharing.
+    Returns the children that the caller must process further:
+
+    - cancelled children
+    - unblocked children that must still pass a concurrency limit, a rate limit or fair scheduling among tenants
     """
     if not edges:
         return []

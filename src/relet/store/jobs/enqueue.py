@@ -398,7 +398,10 @@ def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
 
 
 def take_keys(jobs: Sequence[NewJob]) -> SqlScript[dict[bytes, Enqueued]]:
-    """Store the jobs' idempotency keys. Return an answer for each job whose key a stored job or an earlier one has."""
+    """Store the jobs' idempotency keys, and return the answer for each job whose key an earlier job has.
+
+    That earlier job may be in the store or in `jobs`.
+    """
     free = {job.idempotency_key: job.id for job in reversed(jobs) if job.idempotency_key is not None}
     owners: dict[str, bytes] = {}
     # Repeat if a key was deleted between the two statements. Sorting keeps two enqueues from deadlocking.

@@ -32,7 +32,10 @@ class HoldMethods(StoreMethods):
     """Store methods that pause or throttle a customer, and postpone and wake its jobs."""
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
-        """Pause a customer's jobs, or throttle them to a rate. Replaces any earlier hold of that customer."""
+        """Pause a customer's jobs, or throttle them to a rate.
+
+        Replaces any earlier pause or throttle of that customer.
+        """
         settings = {"rate": rate, "until_at": until_at, "by": storable(by), "reason": storable(reason)}
         self._write_one("hold_put", key=hold_name(field, value), field=field, value=value, **settings)
 

@@ -156,7 +156,10 @@ def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[
 
 @contextmanager
 def _undone_if_refused(tx: Tx) -> Generator[None]:
-    """Roll back only the block's writes if an enqueue is refused. Any other error rolls back the whole transaction."""
+    """Run the block in a savepoint, so that a refused enqueue rolls back only the block's writes.
+
+    Any other error rolls back the whole transaction.
+    """
     tx.connection.execute("savepoint relet_inbox")
     try:
         yield

@@ -11,7 +11,10 @@ from relet.job.job import NewBatch, NewJob, encode_options
 from relet.store.dependencies.next_runs import edge_params
 
 CHUNK = 2_000
-"""The number of jobs per statement on PostgreSQL. The next chunk is prepared while the server writes this one."""
+"""The number of jobs per statement on PostgreSQL.
+
+The next chunk is prepared while the server writes the current one.
+"""
 _NO_RUN_AT = -(2**63)
 
 

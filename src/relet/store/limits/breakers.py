@@ -39,10 +39,7 @@ from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, LimitedQueue, ProbeClaim, TurnResult
 
 MAX_WAKE_JOBS = 500
-"""The maximum number of postponed jobs that are woken in the transaction that closes their circuit breaker.
-
-The rest are woken by the maintenance task that makes due jobs ready.
-"""
+"""The most postponed jobs that the transaction which closes their breaker wakes. `promote` wakes the rest."""
 
 WAKE_DELAY_US = SECOND
 """How long the jobs that a circuit breaker has postponed still wait after the breaker closes.
@@ -64,18 +61,12 @@ class BreakerMethods(StoreMethods, ABC):
     """The store methods that change circuit breakers. An operator's setting overrides one declared in code."""
 
     def declare_breakers(self, rules: Mapping[str, BreakerRule], by: str) -> int:
-        """Store the circuit breaker rules declared in code, and return the number created or changed.
-
-        This does not open or close any breaker.
-        """
+        """Store the rules declared in code, and return the number created or changed. No breaker opens or closes."""
         return sum(self._declare_breaker(name, rules[name], by) for name in sorted(rules))
 
     @retry_transient
     def _declare_breaker(self, name: str, rule: BreakerRule, by: str) -> bool:
-        """Store a breaker's rule, and return whether it changed.
-
-        The rule is usually up to date, so read it before opening a write transaction.
-        """
+        """Store a breaker's rule, and return whether it changed. It rarely has, so read it before writing."""
         rows = self._read_rows("breaker_get", breaker=name)
         stored = _breaker_row(rows[0]) if rows else None
         if stored and stored.rule == rule and not _is_removed(stored):
@@ -102,10 +93,7 @@ class BreakerMethods(StoreMethods, ABC):
 
     @retry_transient
     def report_outcomes(self, reports: Sequence[BreakerReport]) -> tuple[BreakerRow, ...]:
-        """Record the successes and failures of runs and calls that circuit breakers guard, with one report per breaker.
-
-        Returns the updated rows of the breakers that exist.
-        """
+        """Record outcomes, with one report per breaker. Return the updated rows of the breakers that exist."""
         rows: list[BreakerRow] = []
         with self._db.write() as tx:
             now = now_in(tx)
@@ -141,10 +129,7 @@ class BreakerMethods(StoreMethods, ABC):
     def _claim(
         self, tx: Tx, session_id: bytes, request: ClaimRequest, now: int
     ) -> tuple[tuple[Claim, ...], tuple[LimitedQueue, ...]]:
-        """Claim the requested jobs in this transaction.
-
-        Return the claims, and the state of each requested queue that has a concurrency or rate limit.
-        """
+        """Claim the requested jobs. Return the claims, and the state of each requested queue that has a limit."""
 
     @retry_transient
     def request_probe(self, breaker: str, token: bytes, for_us: int) -> tuple[bool, BreakerRow | None]:
@@ -267,10 +252,7 @@ def _breaker_row(row: Row) -> BreakerRow:
 
 
 def _apply_report(tx: Tx, before: BreakerRow, report: BreakerReport, now: int) -> BreakerRow:
-    """Update a circuit breaker with the job outcomes and trial results that a worker reports, and return its new row.
-
-    The caller must have locked the breaker.
-    """
+    """Apply a worker's report to a breaker that the caller has locked, and return its new row."""
     status = before.status
     for verdict in report.verdicts:
         probe = {"breaker": before.name, "token": verdict.token, "epoch": verdict.epoch}
@@ -311,10 +293,7 @@ def _add_probe(tx: Tx, breaker: str, token: bytes, epoch: int, session_id: bytes
 
 
 def _without_full_breakers(request: ClaimRequest, full: Collection[str]) -> ClaimRequest:
-    """Remove the tasks and queues of the circuit breakers in `full` from a worker's request for jobs.
-
-    A half-open breaker allows only a few trial jobs. `full` names the breakers that have reached that number.
-    """
+    """Remove from a request the tasks and queues of the breakers in `full`, which allow no more probes."""
     tasks = {name.removeprefix(TASK) for name in full if name.startswith(TASK)}
     queues = {name.removeprefix(QUEUE) for name in full if name.startswith(QUEUE)}
     lanes = tuple([lane for lane in request.lanes if lane.queue not in queues])

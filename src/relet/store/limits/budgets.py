@@ -1,7 +1,8 @@
 """Charge costs to budgets, and let operators set, lift and read budgets.
 
 A cost is charged in the transaction that stores it. If that exhausts a budget, the same transaction pauses or closes
-the budget's queues.
+the budget's queues. A budget can also pause a concurrency or rate limit. Doing that during the charge could deadlock,
+so the caller gets a `LimitPause` to apply later. Spending is counted per key, such as a tenant.
 
 Charging locks the budget's usage rows until the commit. If two workers exhaust a budget at the same moment, one of them
 therefore goes first and pauses the queues.
@@ -51,11 +52,7 @@ _ALERT_EXHAUSTED = 2
 
 
 def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
-    """Add these costs to the matching spending budgets. If a budget runs out, pause or close its queues.
-
-    A budget can also be set to pause a concurrency or rate limit. Pausing a limit here could deadlock, so this function
-    returns those pauses, and the caller applies them later.
-    """
+    """Add these costs to their budgets, and stop the queues of any that run out. Return the limit pauses to apply."""
     if not sums:
         return []
     all_rules = {name: decode_rule(rule) for name, rule in tx.all("budget_rules")}
@@ -81,9 +78,7 @@ def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
 
 
 def _crossed_thresholds(before: BudgetUsage | None, after: BudgetUsage) -> tuple[bool, bool]:
-    """Return whether this charge has just crossed the warning threshold, and whether it has just exhausted
-    the budget.
-    """
+    """Return whether this charge has just crossed the warning threshold, and whether it has exhausted the budget."""
     previous = before if before is not None and before.began_at == after.began_at else BudgetUsage(0, 0)
     warned = after.warned_at is not None and previous.warned_at is None
     return warned, after.closed and previous.exceeded_at is None
@@ -108,10 +103,7 @@ def _write_usage(tx: Tx, name: str, key: str, use: BudgetUsage, pending_alert: i
 
 
 def _close_queues(tx: Tx, name: str, key: str, rule: BudgetRule, use: BudgetUsage) -> list[LimitPause]:
-    """Pause or close the queues of a spending budget that has run out, until its next period begins.
-
-    A budget can also stop jobs by pausing a concurrency or rate limit. Return any such pause for the caller to apply.
-    """
+    """Pause or close an exhausted budget's queues until its next period. Return the limit pauses to apply."""
     for queue in sorted(rule.closes):
         _close_queue(tx, queue, name, rule, use)
     return _limit_pauses(rule, key, use.until_at)
@@ -173,10 +165,7 @@ def budget_stopping_queue(tx: Tx, queue: str, *, only: Action | None = None) -> 
 
 
 def budget_stopping_limits(tx: Tx, options: Options) -> str | None:
-    """Return the name of an exhausted budget that now pauses a limit that is named in `options`.
-
-    A budget does not count if an operator has resumed the limit.
-    """
+    """Return the name of an exhausted budget that pauses a limit in `options`, unless an operator has resumed it."""
     for limit, key, _ in options.gates:
         if tx.all("budget_key_paused", limit_name=limit, key=key) and (names := exhausted_budgets(tx, limit, key)):
             return next(iter(names))
@@ -206,11 +195,7 @@ class BudgetMethods(KeyedLimitMethods):
         return sum(self._declare_budget(name, rules[name], by) for name in sorted(rules))
 
     def _declare_budget(self, name: str, rule: BudgetRule, by: str) -> bool:
-        """Save a spending budget that is defined in the application's code. Return whether anything changed.
-
-        A budget that an operator has set is never overwritten. Usually nothing has changed, so this checks with a read
-        before it opens a write transaction.
-        """
+        """Save a budget that is declared in code, and return whether it changed. It rarely has, so read it first."""
         if not _needs_update(self._read_rows("budget_get", budget=name), rule):
             return False
         self._resume_limits(self._put_budget(name, rule, CODE, by))
@@ -341,11 +326,7 @@ def _lock_all_and_get(tx: Tx, name: str) -> list[Row]:
 
 
 def _reopen_all(tx: Tx, name: str, rule: BudgetRule) -> list[LimitPause]:
-    """Reopen the queues that were paused or closed when this spending budget ran out.
-
-    A budget can also stop jobs by pausing their concurrency or rate limit. Such pauses are returned for the caller to
-    end.
-    """
+    """Reopen the queues that this budget has paused or closed. Return the limit pauses that the caller must end."""
     _reopen_queues(tx, name, rule.closes)
     closed = tx.all("budget_closed", budget=name) if rule.limit else []
     return [pause for key, until_at in closed for pause in _limit_pauses(rule, key, until_at)]
@@ -367,18 +348,12 @@ def _reopen_queues(tx: Tx, name: str, queues: Collection[str]) -> None:
 
 
 def _needs_update(stored: Sequence[Row], rule: BudgetRule) -> bool:
-    """Return whether a budget declared in code (`rule`) is new or has changed, and so must be saved.
-
-    A budget that an operator has set is never overwritten.
-    """
+    """Return whether a budget declared in code is new or has changed. An operator's budget is never overwritten."""
     return not stored or (stored[0][1] == CODE and decode_rule(stored[0][0]) != rule)
 
 
 def exhausted_budgets(tx: Tx, limit: str, key: str) -> dict[str, int]:
-    """Return the spending budgets that have run out and are set to pause `limit`, with the end of each one's period.
-
-    `limit` names a concurrency or rate limit. `key` says whose spending to check, for example a customer id.
-    """
+    """Return the budgets that `key` has exhausted and that pause `limit`, with the end of each one's period."""
     rows = tx.all("budget_of_limit", key=key)
     return {name: until_at for name, rule, until_at in rows if decode_rule(rule).limit == limit}
 
@@ -421,17 +396,12 @@ class BudgetReading(StoreMethods):
         return _budget_row(rows[0]) if rows else None
 
     def budget_use(self, budget: str, key: str) -> BudgetUsage | None:
-        """Return how much of a budget one key (for example one tenant) has used, in the latest time window with
-        spending.
-        """
+        """Return how much of a budget one key has used, in the latest time window with spending."""
         rows = self._read_rows("budget_usage_get", budget=budget, key=key)
         return _usage_from_row(rows[0]) if rows else None
 
     def budget_uses(self, budget: str, after: str | None = None, limit: int = 50) -> list[BudgetUsageRow]:
-        """Return a page of a budget's usage per key (for example per tenant), starting after the key `after`.
-
-        Each row covers the latest time window in which that key had spending.
-        """
+        """Return a page of what `budget_use` returns for each key of a budget, starting after the key `after`."""
         statement = "budget_first" if after is None else "budget_uses"
         rows = self._read_rows(statement, budget=budget, key_behind=after, limit=page_size(limit))
         return [BudgetUsageRow(key, _usage_from_row(tuple(use))) for key, *use in rows]

@@ -2,7 +2,7 @@
 
 A job stays in the state `waiting` until all its limits have room. It then becomes ready and takes a slot in each limit.
 When the job is no longer ready or running, the slot goes to the next waiting job. A database row called a "gate" tracks
-one limit for one key, such as one customer.
+one limit for one key. It is identified by (limit name, key), such as ("stripe", "customer-7").
 
 The functions that admit jobs are generators that yield SQL statements and do no I/O. After jobs change state,
 `consequences()` calls them as its last step. If the jobs only free slots, the faster function `hand_over()` is tried
@@ -59,16 +59,9 @@ _FAIR = int(Flag.FAIR)
 _KEEPS_PLACE = int(Flag.KEEPS_PLACE)
 _RESUMES = int(Flag.RESUMES)
 MAX_WAITERS_CHECKED = 100
-"""The most waiting jobs that one transaction checks for each key of a limit, such as one customer.
-
-The next transaction checks the rest.
-"""
+"""The most waiting jobs that one transaction checks for each gate. The next transaction checks the rest."""
 EXTRA_WAITERS_CHECKED = 3
-"""How many spare candidates to read when choosing which waiting jobs a concurrency or rate limit lets start.
-
-For example, if the limit has room for 5 jobs, 8 are read. Some candidates may be unable to start, because they were
-postponed or another limit blocks them.
-"""
+"""How many spare candidates to read for a gate, because some may be postponed or blocked by another limit."""
 
 
 # ── Admitting jobs ──
@@ -83,15 +76,9 @@ class Admitted(NamedTuple):
     """The waiting jobs that one transaction has allowed to run under their concurrency or rate limits."""
 
     queues: Counter[str]
-    """For each queue, how many jobs have stopped waiting for a concurrency or rate limit.
-
-    This leaves out the jobs that the fast path, `hand_over`, has unblocked.
-    """
+    """For each queue, how many jobs have stopped waiting for a limit, except those that `hand_over` has unblocked."""
     fair: list[bytes]
-    """The ids of the unblocked jobs that the caller must still add to their queues.
-
-    Tenants take turns in those queues, so these jobs must be interleaved with other tenants' jobs.
-    """
+    """The unblocked jobs that the caller must still add to their queues, interleaved with other tenants' jobs."""
 
 
 def pass_gates(
@@ -101,15 +88,13 @@ def pass_gates(
     pauses: Sequence[LimitPause] = (),
     already_freed: Sequence[FreedSlot] = (),
 ) -> SqlScript[Admitted]:
-    """Make as many waiting jobs ready as their concurrency and rate limits allow.
-
-    Each limit is counted separately for each key, such as a customer id.
+    """Make as many waiting jobs ready as their limits allow.
 
     - `newcomers`: jobs that need only room under their limits to become ready. The caller has locked them.
     - `left`: jobs that no longer use or wait for a limit, for example because they finished. Their slots are freed.
-    - `due`: extra (limit name, key) pairs whose waiting jobs should be checked.
+    - `due`: further gates whose waiting jobs should be checked.
     - `pauses`: limits to pause before any job is made ready.
-    - `already_freed`: slots that the caller has freed. The caller has locked their (limit name, key) pairs.
+    - `already_freed`: slots that the caller has freed. The caller has locked their gates.
     """
     to_check = dict.fromkeys(due, MAX_WAITERS_CHECKED)
     lock = _try_lock_gates if already_freed else _lock_gates
@@ -162,10 +147,9 @@ def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScr
 
 
 def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
-    """Free the slots in concurrency or rate limits that `defer_admission` has marked as no longer used.
+    """Free the slots that `defer_admission` has marked, which are given as (limit name, key, job id).
 
-    Each entry of `marked` is (limit name, key such as a customer id, job id). If the job has taken a new slot since it
-    was marked, it keeps that one.
+    If a job has taken a new slot since it was marked, it keeps that one.
     """
     yield from lock_gates_and_rules((name, key) for name, key, _ in marked)
     freed = yield from _free_if_marked(marked)
@@ -180,23 +164,17 @@ def _free_if_marked(slots: Iterable[Row]) -> SqlScript[list[FreedSlot]]:
 
 
 def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
-    """Lock concurrency or rate limits until the commit, so that no other transaction starts jobs that use them.
-
-    Each item of `keys` names a limit and the part of it to lock, such as ("stripe", "customer-7"). The limits' settings
-    are locked too.
-    """
+    """Lock these gates and their rules until the commit, so that no other transaction starts jobs that use them."""
     ordered = sorted(set(keys))
     yield from _lock_rules({name for name, _ in ordered})
     yield from _lock_gates(ordered)
 
 
 def _free_slots(left: Sequence[bytes]) -> SqlScript[list[FreedSlot]]:
-    """Stop counting these jobs against their concurrency or rate limits.
+    """Free the slots of these jobs, and return the affected gates with the capacity freed in each.
 
-    Returns the affected limits and the capacity freed in each, so that the caller can let waiting jobs through.
-
-    A job that was only waiting for a limit frees no capacity. Its limit is returned anyway, because the job may have
-    blocked the next one on the waiting list.
+    A job that was only waiting frees no capacity. Its gate is returned anyway, because the job may have blocked the
+    next one on the waiting list.
     """
     if not left:
         return []
@@ -241,11 +219,7 @@ def _key_params(keys: Iterable[GateKey]) -> list[dict[str, Any]]:
 
 
 def _read_waiters(to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Return the first jobs on the waiting list of each concurrency or rate limit.
-
-    `to_check` says how many to read for each (limit name, key) pair. One extra job per pair is included, only to show
-    which job is next.
-    """
+    """Return as many of each gate's first waiting jobs as `to_check` says, and one more to show which job is next."""
     rows = [{"limit_name": name, "key": key, "most": to_check[name, key] + 1} for name, key in sorted(to_check)]
     return [_candidate_from_row(row) for row in (yield SqlStep("gate_waiters", rows, fetch=True))]
 
@@ -267,18 +241,11 @@ def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
 
 
 LockedGates = dict[GateKey, tuple[int | None, int | None]]
-"""The concurrency and rate limits that a transaction has locked.
-
-Each key names a limit and what it applies to, as in `("stripe", "customer-7")`. Each value holds two times: when the
-limit's pause ends, and when to check the jobs that wait for it.
-"""
+"""The locked gates, each with the time at which its pause ends and the time at which to check its waiting jobs."""
 
 
 def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock the usage row of each (limit name, key) pair, such as ("stripe", a customer id), in the given order.
-
-    Missing rows are created.
-    """
+    """Lock these gates in the given order, and create the missing ones."""
     locked: LockedGates = {}
     missing = list(keys)
     while missing:  # Repeat until every row is locked, because a newly inserted row may be pruned before it is locked.
@@ -290,10 +257,9 @@ def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock the rows that track these concurrency or rate limits, skipping rows that another transaction has locked.
+    """Lock these gates, skipping those that another transaction has locked.
 
-    Each limit is given as (limit name, key). Use this if the transaction has already locked other limits. The blocking
-    version, `_lock_gates`, could then deadlock by taking locks out of order.
+    Use this if the transaction has already locked other gates, because `_lock_gates` could then deadlock.
     """
     yield SqlStep("gate_new", _key_params(keys))
     rows = yield SqlStep("gate_try_lock", _key_params(keys), fetch=True)
@@ -315,10 +281,7 @@ def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> Sq
 
 
 def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaultdict[GateKey, list[LimitTally]]]:
-    """Count the recent job starts for each rate limit, by limit name and key (such as a customer id).
-
-    A job that is allowed to start but still waits for a worker counts as starting now.
-    """
+    """Count the recent job starts by gate. An admitted job that still waits for a worker counts as starting now."""
     rated = _key_params(key for key, rule in rules.items() if rule.rates)
     tallies = defaultdict[GateKey, list[LimitTally]](list)
     for name, key, *tally in (yield SqlStep("gate_tallies", rated, fetch=True)):
@@ -332,11 +295,7 @@ def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaul
 
 
 def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Lock and return the first few jobs that are waiting for each concurrency or rate limit.
-
-    `gates` holds the limits, and `to_check` says how many jobs to lock for each. The first waiting job beyond that
-    number is saved in the limit's `behind` attribute.
-    """
+    """Lock and return as many of each gate's first waiting jobs as `to_check` says. Save the next one in `behind`."""
     waiters_by_key: dict[GateKey, list[Candidate]] = defaultdict(list)
     for candidate in (yield from _read_waiters({key: to_check.get(key, 0) for key in gates})):
         if candidate.at is not None:
@@ -387,10 +346,7 @@ def _write_decision(decision: Decision) -> SqlScript[Admitted]:
 
 
 def _write_next_checks(gates: Mapping[GateKey, KeyedLimit], locked: LockedGates) -> SqlScript[None]:
-    """Save when to next check the jobs that wait for each concurrency or rate limit.
-
-    Only the times that have changed are written.
-    """
+    """Save when to next check each gate's waiting jobs, if that time has changed."""
     rows = [
         {"limit_name": name, "key": key, "line_at": -1 if gate.next_at is None else gate.next_at}
         for (name, key), gate in sorted(gates.items())
@@ -408,14 +364,12 @@ class FreedSlot(NamedTuple):
 
 
 def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey, int]]]:
-    """Let waiting jobs take the slots that other jobs have just freed in a concurrency or rate limit.
-
-    `left` holds the ids of the jobs that give up their slots.
+    """Let waiting jobs take the slots that the jobs in `left` give up.
 
     This fast path handles only the simple case, in which the leaving job used exactly one limit and the next job waits
-    for nothing else. The caller must handle the rest with the slower `pass_gates`. The limits stay locked.
+    for nothing else. The caller must handle the rest with the slower `pass_gates`. The gates stay locked.
 
-    Returns the ids from `left` that were handled, and the number of slots that are still free, by (limit name, key).
+    Returns the ids from `left` that were handled, and the number of slots that are still free, by gate.
     """
     rows = yield SqlStep("slot_vacate", [{"job_id": job_id} for job_id in left], fetch=True)
     if not rows:
@@ -439,12 +393,9 @@ def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey
 
 
 def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]], now: int) -> SqlScript[None]:
-    """Keep counting jobs against their rate limits after they have stopped running.
+    """Add the jobs whose `slots` are being deleted to their limits' counters of recent starts.
 
     Under a limit of 10 per minute, a job must count for a whole minute, even if it ran for one second.
-
-    `slots` are the rows that counted these jobs while they ran. Those rows are being deleted, so add the jobs to each
-    limit's counters of recent starts.
     """
     units: Counter[Row] = Counter()
     for (name, key), slot_units, started_at in slots:
@@ -519,17 +470,13 @@ def _move_to_front(gate: KeyedLimit, levels: Sequence[int], count: int) -> SqlSc
 
 
 MAX_KEYS_TO_RECHECK = 100
-"""The most keys (such as customers) whose waiting jobs are rechecked at once when a per-key limit changes.
-
-Background maintenance rechecks the remaining keys within a second.
-"""
+"""The most gates that are rechecked at once when a limit changes. Maintenance rechecks the rest within a second."""
 
 COUNT_CAP = 10_000
 
 
 class KeyedLimitMethods(QueueLimitMethods):
-    """The store methods that change per-key concurrency and rate limits. An operator's setting overrides one declared
-    in code.
+    """The store methods that change per-key limits. An operator's setting overrides one declared in code.
 
     The limits can be changed while workers run. Waiting jobs that a limit then allows become ready at once.
     """
@@ -568,10 +515,7 @@ class KeyedLimitMethods(QueueLimitMethods):
         return changed
 
     def forget_limit(self, name: str, by: str) -> bool:
-        """Remove a named concurrency or rate limit. Returns False if there was none.
-
-        The limit comes back if the app's code declares it again.
-        """
+        """Remove a named limit until the app's code declares it again. Returns False if there was none."""
         existed = self._forget_limit(name, by)
         self._admit_waiting_jobs()
         return existed
@@ -610,11 +554,7 @@ class KeyedLimitMethods(QueueLimitMethods):
 
 
 def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, selection: Selection) -> list[bytes]:
-    """Free leaked slots of concurrency and rate limits, and return the ids of the jobs that held them.
-
-    A slot has leaked if its job is neither ready nor running. `slots` lists the candidates as (limit name, key, job
-    id). Each is checked again under the limit's lock before it is freed.
-    """
+    """Free those of `slots` that have leaked, checked again under the gate's lock. Return the ids of their jobs."""
     chosen = selection.take(slots, "job", lambda slot: slot[2])
     run_script(tx, lock_gates_and_rules((name, key) for name, key, _ in chosen))
     still_lost = {job_id for *_, job_id in tx.all("repair_find_lost_slots", **bounds)}
@@ -639,20 +579,14 @@ class KeyedLimitReading(StoreMethods):
         return _limit_row(rows[0]) if rows else None
 
     def limit_keys(self, name: str, after: str | None = None, limit: int = 50) -> list[GateRow]:
-        """Return one page of the usage of a concurrency or rate limit, with a row for each key (such as a customer id).
-
-        To get the next page, pass the last row's key as `after`.
-        """
+        """Return a page of a limit's usage, with a row for each key after the key `after`."""
         with self._db.read() as tx:
             keys = [(name, key) for (key,) in tx.all("insight_keys", rule=name, after=after, limit=page_size(limit))]
             return gate_rows(tx, keys)
 
 
 def gate_rows(tx: Tx, keys: list[GateKey], cap: int = COUNT_CAP) -> list[GateRow]:
-    """Return the current usage of concurrency or rate limits that apply per key, for example per customer.
-
-    Each item of `keys` is a (limit name, key) pair.
-    """
+    """Return the current usage of these gates."""
     now = now_in(tx)
     rows: list[GateRow] = []
     for name, key in keys:

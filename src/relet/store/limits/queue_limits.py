@@ -37,10 +37,7 @@ from relet.store.db.db_connection import Row, Tx, now_in
 CODE = "code"
 PERSON = "person"
 UNDECLARED = ""
-"""The `origin` of a concurrency or rate limit that a job uses, but that has not been declared yet.
-
-The store keeps a placeholder row for such a limit.
-"""
+"""The `origin` of the placeholder row for a limit that a job uses, but that has not been declared yet."""
 
 
 # ── Rules and usage ──
@@ -61,10 +58,7 @@ class QueueLimitMethods(StoreMethods):
 
     @retry_transient
     def forget_queue_limit(self, queue: str) -> bool:
-        """Delete a queue's concurrency and rate limits. Returns False if the queue had none.
-
-        The application's code can declare the limits again later.
-        """
+        """Delete a queue's limits until the app's code declares them again. Returns False if the queue had none."""
         with self._db.write() as tx:
             name = rule_name(queue)
             tx.all("limit_lock", rule=name)
@@ -96,10 +90,7 @@ class QueueLimitMethods(StoreMethods):
 
     @retry_transient
     def _declare_limit(self, name: str, rule: QueueRule, by: str) -> bool:
-        """Store a concurrency or rate limit that is declared in code, and return whether it changed.
-
-        The stored limit is usually up to date, so read it before opening a write transaction.
-        """
+        """Store a limit that is declared in code, and return whether it changed. It rarely has, so read it first."""
         stored = self._read_rows("limit_get", rule=name)
         if stored and not _needs_update(stored[0], rule):
             return False

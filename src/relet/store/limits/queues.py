@@ -38,9 +38,7 @@ class QueueReading(StoreMethods):
             return with_held_jobs(tx, all_queues(tx, cap), cap)
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
-        """Return one queue with its job counts. Counting stops at `cap`. A queue that was never used is returned as
-        empty.
-        """
+        """Return one queue with its job counts. A queue that was never used is returned as empty."""
         with self._db.read() as tx:
             return next(iter(with_held_jobs(tx, all_queues(tx, cap, name), cap, name)), QueueRow(name))
 
@@ -50,19 +48,13 @@ class QueueReading(StoreMethods):
         return [ShareRow(tenant, int(weight), int(ready), oldest) for tenant, weight, ready, oldest in rows]
 
     def counts(self, cap: int = 100_000) -> dict[State, int]:
-        """Count the jobs in each state, up to a maximum of `cap` per state.
-
-        Succeeded and cancelled jobs share one maximum: only the newest `cap` finished jobs are counted.
-        """
+        """Count up to `cap` jobs in each state. The succeeded and cancelled jobs come from the newest `cap` of both."""
         with self._db.read() as tx:
             return count_states(tx, cap)
 
 
 def count_states(tx: Tx, cap: int) -> dict[State, int]:
-    """Return the number of jobs in each state, counting at most `cap` jobs per state.
-
-    The counts of succeeded and cancelled jobs cover only the newest finished jobs, at most `cap` in total.
-    """
+    """Count the jobs in each state, as `QueueReading.counts` does."""
     states = State.WAITING, State.SCHEDULED, State.READY, State.RUNNING, State.DEAD, State.SUCCEEDED, State.CANCELLED
     counts = *tx.all("count_pointers", cap=cap)[0], *tx.all("count_finished", cap=cap)[0]
     by_state = dict(zip(states, counts, strict=True))

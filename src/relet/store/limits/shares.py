@@ -50,11 +50,7 @@ class TenantJob(NamedTuple):
 
 
 def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]:
-    """Include jobs that have no tenant in fair scheduling, in which the tenants of a queue take turns.
-
-    `fair` names the queues that use fair scheduling. Returns all of `jobs`, with `is_shared` set on each job that is in
-    such a queue and has no tenant.
-    """
+    """Return all of `jobs`, with `is_shared` set on those that have no tenant and whose queue is in `fair`."""
     queues = frozenset(fair)
     if not queues:
         return jobs
@@ -62,34 +58,21 @@ def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]
 
 
 def has_share(job: NewJob) -> bool:
-    """Return whether the job's queue is shared fairly among tenants, such as customers.
-
-    This is a faster equivalent of testing the job's flags for `Flag.FAIR`.
-    """
+    """Return whether the job has `Flag.FAIR`. This is faster than testing its flags."""
     return job.is_shared or job.options.fair is not None
 
 
 def tenant_job_of(job: NewJob) -> TenantJob:
-    """Extract the fields of a new job that are needed to share its queue fairly among tenants.
-
-    They are its id, queue, negated priority and tenant.
-    """
     return TenantJob(job.id, job.queue, -job.priority, job.options.fair or "")
 
 
 class TenantGroups(NamedTuple):
-    """Jobs grouped by queue, priority and tenant.
-
-    The SQL statement `share_take` uses these groups to position the jobs in their queues so that tenants take turns.
-    """
+    """Jobs grouped by queue, priority and tenant, for the SQL statement `share_take`."""
 
     rows: list[dict[str, Any]]
     """The SQL parameters for each (queue, priority, tenant), sorted in the order in which their rows must be locked."""
     indexes: dict[bytes, tuple[int, int]]
-    """Maps each job id to (group number, index within the group).
-
-    A group consists of the jobs with the same queue, priority and tenant. Group numbers start at 1.
-    """
+    """Maps each job id to (group number, index within the group). Group numbers start at 1."""
 
 
 def group_by_tenant(jobs: Iterable[TenantJob]) -> TenantGroups:
@@ -120,10 +103,7 @@ def group_by_tenant(jobs: Iterable[TenantJob]) -> TenantGroups:
 
 
 def assign_positions(jobs: Sequence[TenantJob]) -> SqlScript[dict[bytes, int]]:
-    """Compute the sort keys ("positions") that interleave these jobs with other tenants' jobs in their queues.
-
-    Each job goes behind the earlier jobs of its own tenant, in the given order. Returns the positions by job id.
-    """
+    """Return the positions of these jobs by id. Each goes behind its tenant's earlier jobs, in the given order."""
     rows, indexes = group_by_tenant(jobs)
     ranges = {group: (first, step) for group, first, step in (yield SqlStep("share_take", rows, fetch=True))}
     positions: dict[bytes, int] = {}
@@ -160,8 +140,7 @@ def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
 def newly_shared(children: Iterable[bytes]) -> SqlScript[set[bytes]]:
     """Mark the jobs whose queue has switched to fair sharing while they were waiting, and return their ids.
 
-    With fair sharing, the tenants of a queue take turns, and jobs without a tenant must take turns too. `children`
-    holds the ids of such jobs that are about to become ready.
+    `children` holds jobs without a tenant that are about to become ready. In such a queue, they must take turns too.
     """
     rows = [{"job_id": child} for child in sorted(children)]
     return {job_id for (job_id,) in (yield SqlStep("share_mark", rows, fetch=True))} if rows else set()
@@ -180,10 +159,7 @@ class ShareMethods(StoreMethods):
             _write_weight(tx, queue, tenant, weight, PERSON, by)
 
     def forget_weight(self, queue: str, tenant: str) -> bool:
-        """Reset a tenant's share of a queue to the default weight of 1, until code declares another.
-
-        Returns False if no weight was set.
-        """
+        """Reset a tenant's weight to the default of 1, until code declares another. Returns False if none was set."""
         return self._write_one("weight_delete", queue=queue, tenant=tenant) > 0
 
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str, *, clear: bool = True) -> int:
@@ -196,10 +172,7 @@ class ShareMethods(StoreMethods):
 
     @retry_transient
     def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str, *, clear: bool) -> int:
-        """Replace the tenant weights declared in code for a queue, and return how many changed.
-
-        The stored weights are usually up to date, so they are read first to avoid a write transaction.
-        """
+        """Replace a queue's declared weights, and return how many changed. They rarely have, so read them first."""
         stored = {tenant: (weight, origin) for tenant, weight, origin in self._read_rows("weight_rows", queue=queue)}
         new = [tenant for tenant in sorted(weights) if _needs_update(stored.get(tenant), weights[tenant])]
         declared = {tenant for tenant, (_, origin) in stored.items() if origin == CODE}
@@ -212,10 +185,7 @@ class ShareMethods(StoreMethods):
 
 
 def _needs_update(stored: tuple[int, str] | None, weight: int) -> bool:
-    """Return whether to save `weight`, a tenant's share of a queue as declared in the app's code.
-
-    It is saved if it is new or has changed, but it never overwrites a weight that an operator has set.
-    """
+    """Return whether a weight declared in code is new or has changed. An operator's weight is never overwritten."""
     return stored is None or (stored[1] == CODE and stored[0] != weight)
 
 

@@ -28,11 +28,7 @@ _MAX_ADDITION = 10**17 * ONE
 
 
 def write_spend(tx: Tx, entries: Sequence[JobUsage]) -> list[LimitPause]:
-    """Add newly reported job costs to the totals, and charge them to budgets.
-
-    A budget that is used up can pause all jobs that use a certain `Limit`. This function only returns such pauses, and
-    the caller must apply them.
-    """
+    """Add new costs to the totals and charge them to budgets. Return the limit pauses that the caller must apply."""
     if not entries:
         return []
     jobs = {row[0]: row[1:] for row in tx.each("spend_job", [{"job_id": each} for each in {e.job_id for e in entries}])}
@@ -58,10 +54,7 @@ def _spent(entry: JobUsage, job: Row) -> Spent:
 
 
 def _totals_by_model(sums: Mapping[Spent, int]) -> dict[Spent, int]:
-    """Sum the costs per model, dropping the breakdown by queue, task and tenant.
-
-    The result is used for the all-time totals, which are never deleted and must therefore have few rows.
-    """
+    """Sum the costs by model alone, for the all-time totals. Those are never deleted, so they must have few rows."""
     totals: dict[Spent, int] = defaultdict(int)
     for spent, total in sums.items():
         if spent.model:

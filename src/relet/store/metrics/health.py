@@ -115,10 +115,7 @@ def _evaluate_queues(rules: Rules, tx: Tx, selection: Selection) -> list[HealthC
 
 
 def confirm_last_check(tx: Tx, rules: Rules) -> bool:
-    """Mark the last health check as still valid if nothing has happened since, using one SQL statement.
-
-    Returns False if a full health check is needed. This implements the store method `confirm_health`.
-    """
+    """Do the work of `HealthMethods.confirm_health` in an open transaction."""
     spans = {"between_us": MAX_CHECK_INTERVAL_US, "quiet_us": LONG_GAP_US, "window_us": rules.window_us}
     return bool(tx.all("health_check_confirm", n=STALE_TURNS, because=IDLE, **spans))
 
@@ -172,10 +169,7 @@ def _summarize_problems(subjects: list[str]) -> str:
 
 
 def _record_check_gap(tx: Tx, check: OutageCheck) -> None:
-    """If no health check has run for a long time, record the system as unhealthy for that period.
-
-    Such a gap means that no worker was able to run a check.
-    """
+    """If no worker was able to run a health check for a long time, record the system as unhealthy for that period."""
     if check.last_checked_at is None or check.now - check.last_checked_at <= UNSEEN_US:
         return
     reasons = [
@@ -213,12 +207,9 @@ def _drop_gone_workers(tx: Tx, before: Mapping[str, HealthRow], evaluated: Mappi
 def _write_health(
     tx: Tx, subject: str, before: HealthRow | None, state: HealthState, now: int, *, always: bool = False
 ) -> HealthChange | None:
-    """Save the new health `state` of a queue, a worker or the whole system, if it differs from the stored row `before`.
+    """Save a subject's new health if it differs from `before`. Return any switch between healthy and unhealthy.
 
-    Returns a `HealthChange` for a switch between healthy and unhealthy, and otherwise None.
-
-    A missing row means healthy, so by default no row is created for a healthy state. Pass `always=True` to create one
-    anyway.
+    A missing row means healthy, so no row is created for a healthy state unless `always` is set.
     """
     previous = HEALTHY if before is None else before.standing
     if state == previous and not (before is None and always):

@@ -52,10 +52,7 @@ class OutageCheck(NamedTuple):
 
     now: int
     last_checked_at: int | None
-    """The time of the previous health check, or None if there was none.
-
-    If the system clock has jumped since that check, this time is shifted by the same amount.
-    """
+    """The time of the previous health check, shifted by any jump of the clock since. None if there was no check."""
     clock_change_us: int = 0
     """How far the wall clock was moved since the previous health check, in microseconds."""
 
@@ -66,10 +63,7 @@ class OutageCheck(NamedTuple):
 
 
 def begin_check(tx: Tx, *, lock: bool = False) -> OutageCheck:
-    """Read the current time and the time of the previous health check, and detect a change of the wall clock.
-
-    Pass `lock` if the caller is going to write.
-    """
+    """Read the times of this check and the last, and detect a clock change. Pass `lock` if the caller will write."""
     now = now_in(tx)
     rows = tx.all("health_check_lock") if lock else tx.all("done_at", what="health")
     if not rows:
@@ -139,10 +133,7 @@ class _Session(NamedTuple):
 
 
 class OutageInputs:
-    """The data for detecting periods in which no worker could serve a queue: the workers and the waiting jobs.
-
-    Each part is read from the database once, on first use.
-    """
+    """The workers and the waiting jobs from which outages are detected. Each part is read once, on first use."""
 
     def __init__(self, tx: Tx, check: OutageCheck, *, is_starting: bool = False, is_reader: bool = False) -> None:
         """Read the workers and the waiting jobs, in order to find the queues that had no functioning worker.
@@ -247,20 +238,15 @@ class OutageInputs:
         return [server for server in servers if server.can_serve(queue, tasks)]
 
     def _gone_since(self, open_outage: Outage | None) -> Sequence[ServingWorker]:
-        """Return the workers that have stopped or died during a queue's current outage.
-
-        An outage is a period in which no worker can run the queue's jobs. If `open_outage` is None, all stopped and
-        dead workers are returned.
-        """
+        """Return the workers that have stopped or died during `open_outage`, or all such workers if it is None."""
         if open_outage is None:
             return self.gone
         return list(takewhile(lambda server: (server.left_at or 0) > open_outage.began_at, self.gone))
 
     def evaluate(self, queue: str, open_outage: Outage | None) -> tuple[int | None, Outage | None]:
-        """Detect the end or the start of an outage, a period in which no worker can run this queue's jobs.
+        """Return when `open_outage` has ended, and the queue's outage that has newly begun. Either may be None.
 
-        `open_outage` is the outage that was in progress at the last check, if any. Returns the time at which that
-        outage ended, and the outage that has newly begun. Either may be None.
+        `open_outage` is the outage that was in progress at the last check, if any.
         """
         now = self.check.now
         able = self.capable_workers(queue, self.live)
@@ -280,7 +266,7 @@ class OutageInputs:
 
 
 def update_outages(tx: Tx, check: OutageCheck, *, is_starting: bool = False) -> None:
-    """Record which queue outages have begun or ended. In an outage, no worker can run a queue's jobs.
+    """Record which outages have begun or ended.
 
     Call this before `record_check`. Set `is_starting` if the caller is a worker that has not registered yet.
     """
@@ -322,19 +308,12 @@ def _apply_clock_change(tx: Tx, check: OutageCheck) -> None:
 
 
 def _is_worth_storing(outage: Outage, ended_at: int) -> bool:
-    """Return whether a period in which a queue was not served is worth storing, now that it has ended.
-
-    A planned pause always is. Any other period is stored only if jobs were waiting and it lasted at least
-    `MIN_OUTAGE_US`.
-    """
+    """Return whether an ended outage was a planned pause, or had waiting jobs and lasted at least `MIN_OUTAGE_US`."""
     return outage.planned or (outage.is_downtime and ended_at - outage.began_at >= MIN_OUTAGE_US)
 
 
 class OutageMethods(StoreMethods):
-    """A store mixin that lets a worker record when and why it was unable to run jobs.
-
-    Operators see these records as the reason why a queue's jobs were left waiting.
-    """
+    """The store method with which a worker records when and why it was unable to run jobs."""
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
         """Record when this worker was alive but unable to run jobs, so that reports can explain why a queue stalled.
@@ -412,10 +391,7 @@ class OutageReading(StoreMethods):
     """The store method that reads, for each monitored queue, the periods in which no worker could serve it."""
 
     def watched_queues(self, since_at: int) -> tuple[int, list[WatchedQueue]]:
-        """Return the store's current time and, for each queue, the periods in which no worker was able to run its jobs.
-
-        Outages that were over before `since_at` are omitted. The rest are sorted oldest first.
-        """
+        """Return the store's time, and each queue's outages that were not over before `since_at`, oldest first."""
         with self._db.read() as tx:
             check = begin_check(tx)
             inputs = OutageInputs(tx, check, is_reader=True)
@@ -432,11 +408,7 @@ class OutageReading(StoreMethods):
 
 
 def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> tuple[Outage, ...]:
-    """Return an up-to-date list of the periods in which no worker could run this queue's jobs.
-
-    `known` is the list from the last health check. If an outage has ended or begun since then, the result includes that
-    change.
-    """
+    """Return a queue's outages: those `known` from the last health check, updated with any end or start since then."""
     known = [_shifted(outage, inputs.check) for outage in known]
     open_outage = known[-1] if known and known[-1].ended_at is None else None
     ended_at, begun = inputs.evaluate(queue, open_outage)
@@ -452,10 +424,7 @@ def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> t
 
 
 def _shifted(outage: Outage, check: OutageCheck) -> Outage:
-    """Return a queue's downtime period with its times corrected for a recent change of the wall clock.
-
-    The stored times are not corrected until the next health check, in `_apply_clock_change`.
-    """
+    """Return an outage with its times corrected for a clock change, which only the next health check will store."""
     began_at, ended_at, because = outage
     if ended_at is None:
         return Outage(began_at + check.clock_change_us, None, because)

@@ -43,10 +43,7 @@ ALL_TIMES_US = FAR_FUTURE
 """A time interval so long that grouping the statistics by it gives a single total for all time."""
 
 MAX_PENDING_COUNTS = 10_000
-"""The maximum number of buffered rows that one transaction adds to the run statistics.
-
-Workers buffer their counts of finished runs in the table `ran`.
-"""
+"""The most rows of the table `ran` that one transaction adds to the run statistics."""
 
 DEPTH_RETENTION_US = DAY
 
@@ -57,10 +54,7 @@ _ACCEPTED = SettleAnswer.ACCEPTED
 
 
 class RunCount(NamedTuple):
-    """A count of finished job runs for the statistics: `n` runs of `task` in `queue` had the outcome `came`.
-
-    Each count covers the runs that one transaction saved, and is stored as a row of the table `ran`.
-    """
+    """A row of the table `ran`: one transaction saved `n` runs of `task` in `queue` with the outcome `came`."""
 
     queue: str
     task: str
@@ -82,10 +76,7 @@ def count_by_outcome(settles: Sequence[Settle]) -> list[RunCount]:
 
 
 def count_runs(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Add finished runs to the run statistics. Call this in the transaction that saved their outcomes.
-
-    `settles` lists the outcomes, and `answers` says whether the store accepted each one. Only accepted outcomes count.
-    """
+    """Count the settles that the store has accepted in the run statistics. Call this in their transaction."""
     if answers.count(_ACCEPTED) < len(answers):
         settles = [settle for settle, answer in zip(settles, answers, strict=True) if answer is _ACCEPTED]
     if rows := count_by_outcome(settles):
@@ -261,11 +252,7 @@ class RunStatsReading(StoreMethods):
 
 
 def read_totals(tx: Tx, since_at: int | None, queue: str = "") -> list[RunStatsTotal]:
-    """Return the run statistics of each queue and task since `since_at`, or of all time if it is None.
-
-    Per-minute statistics are used if they reach back to `since_at`. For an older `since_at`, hourly statistics are
-    used.
-    """
+    """Return the run statistics of each queue and task since `since_at`, or of all time if it is None."""
     step_us, since_at = (0, 0) if since_at is None else _buckets_since(since_at, now_in(tx))
     wanted = {"since_at": since_at, "queue": queue, "task": ""}
     rows = tx.all("stats_rows", step_us=step_us, span_us=ALL_TIMES_US, n=1, **wanted)

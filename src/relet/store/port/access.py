@@ -57,6 +57,4 @@ class OnceRow(msgspec.Struct, frozen=True):
     status: int | None
     answer: str | None
     should_execute: bool
-    """True if the caller must execute the HTTP request, because no other request with the same idempotency key has
-    finished or is in progress.
-    """
+    """True if the caller must execute the request, because no other with its key has finished or is in progress."""

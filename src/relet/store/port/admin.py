@@ -1,8 +1,4 @@
-"""The rows behind the admin commands and pages.
-
-They cover bulk actions on jobs, pausing or throttling a customer's jobs, groups of similar failures, saved searches and
-deployed app versions.
-"""
+"""The rows behind the admin commands and pages, such as those of bulk actions and of jobs by customer."""
 
 from typing import NamedTuple
 

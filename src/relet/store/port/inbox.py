@@ -26,10 +26,7 @@ MAX_BATCH_BYTES = 2 * 1024 * 1024
 
 
 class InboxRow(NamedTuple):
-    """A request for a job that a SQL client has inserted into the table `inbox`.
-
-    The row is not validated yet. `args` and `options` should be JSON objects.
-    """
+    """A request for a job in the inbox. It is not validated yet, but `args` and `options` should be JSON objects."""
 
     id: int
     task: str
@@ -49,31 +46,20 @@ class InboxBatch(NamedTuple):
     """The result of one transaction that turned rows of the table `inbox` into jobs."""
 
     rows: int
-    """How many job requests (rows of the table `inbox`) the transaction handled.
-
-    This includes rejected requests, and requests that must wait for their queue to reopen.
-    """
+    """How many rows the transaction handled, including rejected ones and those that wait for their queue to reopen."""
     rejections: Sequence[InboxRejection] = ()
     is_busy: bool = False
-    """True if nothing was done, because another worker is already processing the job requests that clients inserted
-    with SQL.
-    """
+    """True if nothing was done, because another worker is already processing the inbox."""
     has_more: bool = False
     """True if the batch has reached its limit of rows or bytes, so that more rows may be waiting."""
 
 
 class InboxGroup(NamedTuple):
-    """A count of the job requests that were inserted by SQL into the table `inbox` and have not become jobs yet.
-
-    There is one count for each task and cause of delay.
-    """
+    """A count of the rows in the inbox that have the same task and cause of delay."""
 
     task: str
     closed_queue: str
-    """The queue that these jobs were requested for, if it is closed and refuses new jobs.
-
-    If this is empty, the requests are only waiting for a worker to turn them into jobs.
-    """
+    """The closed queue for which these rows wait. Empty if they only wait for a worker to turn them into jobs."""
     rows: int
     oldest_at: int
 
@@ -83,10 +69,7 @@ class InboxJobBuilder(Protocol):
 
     @property
     def task_names(self) -> Sequence[str]:
-        """The names of the tasks for which this object can build jobs.
-
-        SQL clients request jobs by inserting rows into the table `inbox`. Requests for other tasks stay in that table.
-        """
+        """The names of the tasks for which this object can build jobs. Rows for other tasks stay in the inbox."""
         ...
 
     def build(self, row: InboxRow) -> NewJob:
@@ -94,10 +77,7 @@ class InboxJobBuilder(Protocol):
         ...
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
-        """Build a dead letter for a job request that could not be turned into a job or enqueued.
-
-        `row` is the request, which was inserted by SQL into the table `inbox`. The dead letter replaces it.
-        """
+        """Build the dead letter that replaces a row which could not be turned into a job or enqueued."""
         ...
 
 

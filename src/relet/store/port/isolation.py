@@ -97,9 +97,6 @@ class Selection:
 class Isolation:
     """Decides what happens when part of a worker's background work raises an error.
 
-    This base class lets the error propagate. The subclass `Quarantine` reports the job or other item that caused the
-    error, and continues with the rest.
-
     Each method takes a `name` for the work, which is reported if no single item is to blame.
     """
 

@@ -175,15 +175,9 @@ class CostFilter(msgspec.Struct, frozen=True):
     """The size of the time buckets to read, either an hour or a day."""
     since: int
     until: int
-    """The end of the period to query. Costs are stored in hourly or daily buckets.
-
-    A bucket is included only if it starts before this time.
-    """
+    """The end of the period to query. A bucket is included only if it starts before this time."""
     by: Collection[str] = ()
-    """The columns by which the cost totals are grouped, as in SQL's GROUP BY.
-
-    The choices are `at` (time), `queue`, `task`, `model`, `tenant` and `kind`.
-    """
+    """The columns by which to group the totals, out of `at` (time), `queue`, `task`, `model`, `tenant` and `kind`."""
     queue: str = ""
     task: str = ""
     model: str = ""

@@ -9,10 +9,7 @@ from enum import Enum, auto
 
 
 class PendingWork(Enum):
-    """The kinds of maintenance work that may be pending.
-
-    The members must be in the same order as the columns of the SQL statement `pending_work`.
-    """
+    """A kind of maintenance work. The members must have the order of the columns of the statement `pending_work`."""
 
     DUE = auto()
     """Some delayed jobs may be able to run soon.
@@ -45,10 +42,7 @@ class PendingWork(Enum):
     DEAD = auto()
     """A job has become a dead letter in the last two or three minutes."""
     MUTED = auto()
-    """The worker should look for new dead letters whose error an operator has muted, and mark them as resolved.
-
-    This flag is set if at least one error is muted and a job run has finished in the last two or three minutes.
-    """
+    """New dead letters may need resolving: an error is muted, and a run has ended in the last two or three minutes."""
     HOLDS = auto()
     BULK = auto()
     BUDGETS = auto()
@@ -58,10 +52,7 @@ class PendingWork(Enum):
     ALERTS = auto()
     """It is time to check whether an alert channel has problems to report."""
     INBOX = auto()
-    """The table `inbox`, through which programs enqueue with plain SQL, has rows for this worker to turn into jobs.
-
-    A row counts only if the worker knows its task, and its queue accepts new jobs.
-    """
+    """The table `inbox` has rows whose task this worker knows, and whose queue accepts new jobs."""
     READY = auto()
     """Some jobs may be ready. If no worker may take them, they must be checked for an expiry or a deadline."""
     SESSION_CHANGED = auto()

@@ -203,19 +203,14 @@ class ProblemFacts(NamedTuple):
     oldest_dead_at: int | None
     store_created_at: int
     nodes_healthy_at: int | None
-    """The time at which the PostgreSQL servers were last found healthy.
-
-    If they have never been healthy, this is the time of their first check. None if they have never been checked.
-    """
+    """When the PostgreSQL servers were last found healthy, or else first checked. None if they were never checked."""
     old_dead_until: int
     """Dead letters up to this time were there before the store had alerts for their causes."""
     stuck: dict[StuckReason, list[StuckJobs]]
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
     schedules: list[ScheduleRow]
-    """The schedules that have not been stopped by an operator. Only those that have missed due times are loaded
-    with their unfinished jobs.
-    """
+    """The schedules that no operator has stopped. Unfinished jobs are loaded only for those that missed due times."""
     paused_schedules: list[ScheduleRow]
     """The schedules that are paused without a reason, and whose next due time has passed."""
     code_waits: list[StuckJobs]

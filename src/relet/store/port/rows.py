@@ -1,6 +1,4 @@
-"""The row and filter types for reading jobs, workers, queues, limits, schedules, dead letters, order keys, dependencies
-and batches from the store.
-"""
+"""The row and filter types for reading jobs, workers, queues, limits, schedules and more from the store."""
 
 import json
 from typing import Literal, NamedTuple
@@ -104,9 +102,7 @@ class JobRow(NamedTuple):
 
     @property
     def starts(self) -> int:
-        """How often the job's function was started. It does not count if a worker claimed the job and gave it back
-        unstarted.
-        """
+        """How often the job's function was started. A claim that was given back unstarted does not count."""
         return self.epoch and options_of(self.options).starts(self.epoch)
 
     @property
@@ -263,10 +259,7 @@ class GateRow(msgspec.Struct, frozen=True):
     passed: int
     waiting: int
     used: tuple[int, ...]
-    """This key's usage in the current time window, with one number for each of the limit's rates.
-
-    For example, a customer who is limited to "50/min" may have used 30.
-    """
+    """This key's usage in the current time window, with one number for each of the limit's rates."""
     opens_at: int | None
     """If the limit is paused or used up for this key (such as one customer), the time when it next lets a job start."""
     paused_until: int | None
@@ -368,9 +361,7 @@ class ScheduleRow(NamedTuple):
 
     @property
     def recovers(self) -> bool:
-        """Whether the schedule was disabled because of repeated failures, and would be enabled again by a successful
-        run.
-        """
+        """Whether the schedule was disabled by repeated failures, and a successful run would enable it again."""
         return self.definition.recovers and is_disabled_by_failures(self.disabled_by, self.disable_reason)
 
     @property

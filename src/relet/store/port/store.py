@@ -80,9 +80,7 @@ class EffectsTransaction(Protocol):
         ...
 
     def is_connection_loss(self, error: BaseException) -> bool:
-        """Return whether this error was caused by losing the connection to the store, and so is not the
-        task's fault.
-        """
+        """Return whether this error comes from a lost connection to the store, and so is not the task's fault."""
         ...
 
 
@@ -100,10 +98,7 @@ class StoreTransaction(Protocol):
         ...
 
     def take_over(self, thread: int) -> None:
-        """Record which thread will commit or roll back this transaction.
-
-        The store can then detect a deadlock in which that thread would wait for its own transaction to end.
-        """
+        """Record which thread will end this transaction, as `EffectsTransaction.take_over` does."""
         ...
 
     def commit(self) -> None:
@@ -116,10 +111,7 @@ class StoreTransaction(Protocol):
 
 
 KnownClaims = Sequence[ClaimKey] | None
-"""The jobs for which a worker asks the store, "Do I still own these?" None asks for all jobs that the worker owns.
-
-Each entry is (job id, number of times that the job has been claimed).
-"""
+"""The claims that a worker asks the store to confirm, as (job id, claim number). None asks for all of its claims."""
 
 
 class Notifier(Protocol):

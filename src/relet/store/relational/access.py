@@ -97,10 +97,7 @@ class AccessMethods(StoreMethods):
 
     @retry_transient
     def find_visit(self, hash_: str) -> VisitRow | None:
-        """Look up a browser session by the hash of its cookie.
-
-        Return None unless both the session and the access token that was used to sign in are still valid.
-        """
+        """Return the sign-in with this cookie hash, or None unless both it and its token are still valid."""
         rows = self._read_rows("visit_by_hash", hash=hash_)
         return VisitRow(rows[0][0], _token_row(rows[0][1:])) if rows else None
 
@@ -179,9 +176,7 @@ class AccessMethods(StoreMethods):
 
     @retry_transient
     def prune_access(self, audit_before: bytes, once_older_us: int, limit: int) -> int:
-        """Delete expired sign-ins, audit entries before the given id, and old idempotency keys, at most `limit` of
-        each.
-        """
+        """Delete up to `limit` each of expired sign-ins, audit entries before an id, and old idempotency keys."""
         pieces = {
             "expired sign-ins": one_statement("visit_prune", limit=limit),
             "used sign-in links": one_statement("token_prune"),

@@ -1,8 +1,4 @@
-"""The store methods for operators.
-
-This module implements the history of failure causes, saved searches and the history of app releases. The other methods
-come from other modules.
-"""
+"""The store methods for operators. Those for failure causes, saved searches and app releases are implemented here."""
 
 from __future__ import annotations
 
@@ -138,9 +134,7 @@ KEEP_CAUSES_US = 90 * DAY
 
 
 class AdminMethods(BulkMethods, UndoMethods, HoldMethods, CauseMethods):
-    """Store methods that change bulk actions, customer pauses and throttles, failure groups, saved searches and
-    releases.
-    """
+    """Store methods that change bulk actions, customer holds, failure causes, saved searches and releases."""
 
     def save_view(self, name: str, query: str, by: str) -> None:
         """Save a search query under a name (a "view"), replacing any view of that name."""
@@ -179,10 +173,7 @@ class AdminReading(BulkReading, HoldReading, CauseReading):
         return self._read_rows("view_rows")
 
     def releases(self, since_at: int) -> list[tuple[str, int]]:
-        """Return the versions of the app that were deployed since `since_at`, oldest first.
-
-        Each item has the version's name and the time at which its first worker started.
-        """
+        """Return (name, start of its first worker) for the app's versions deployed since `since_at`, oldest first."""
         return self._read_rows("deployment_rows", since_at=since_at)
 
     def unfinished_tasks(self, cap: int) -> set[str]:
@@ -190,8 +181,5 @@ class AdminReading(BulkReading, HoldReading, CauseReading):
         return {task for (task,) in self._read_rows("unfinished_tasks", cap=cap)}
 
     def queue_head(self, queue: str, limit: int) -> list[ReadyJob]:
-        """Return the first ready jobs of a queue.
-
-        This is used to find jobs that no worker is able to run, because such jobs pile up at the front of their queue.
-        """
+        """Return the first ready jobs of a queue, which is where the jobs that no worker can run pile up."""
         return [ReadyJob(*row) for row in self._read_rows("queue_head", queue=queue, limit=limit)]

@@ -64,11 +64,7 @@ class AlertMethods(StoreMethods):
 
     @retry_transient
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
-        """Save the state of an alert channel, such as email, and schedule the next check for alerts to send.
-
-        The caller must have locked the channel by calling `claim_alert_channel` with the same `token`. Returns False if
-        it has lost that lock.
-        """
+        """Save a channel's state and schedule its next check. Returns False unless `token` still has the lease."""
         text = msgspec.json.encode(state).decode()
         with self._db.write() as tx:
             return (

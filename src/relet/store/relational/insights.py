@@ -80,10 +80,7 @@ class RelationalInsights(
             return session_row(tx, session_id)
 
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
-        """Return the registered workers, even if their lease has expired, and those that stopped recently.
-
-        A stopped worker is included if its session ended within the last `ended_within_us`.
-        """
+        """Return the registered workers, even with an expired lease, and those that ended within `ended_within_us`."""
         with self._db.read() as tx:
             return session_rows(tx, ended_within_us)
 
@@ -96,21 +93,14 @@ class RelationalInsights(
             return {queue for (queue,) in tx.all("due_queues", cap=cap)} | queues_of_due_schedules(tx, cap)
 
     def why(self, job_id: bytes) -> JobSituation | None:
-        """Return all facts that determine whether a job can run now, from one snapshot, or None if there is no such
-        job.
-
-        `relet.rules.why.jobs` turns them into an explanation.
-        """
+        """Return the facts for `relet.rules.why.jobs`, from one snapshot, or None if there is no such job."""
         from relet.store.jobs.why_facts import situation_of
 
         with self._db.read() as tx:
             return situation_of(tx, job_id)
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
-        """Return all facts that determine whether a schedule creates a job now, or None if it does not exist.
-
-        `relet.rules.why.schedule` turns them into an explanation.
-        """
+        """Return the facts for `relet.rules.why.schedule`, or None if there is no such schedule."""
         from relet.store.schedules.why_facts import schedule_situation_of
 
         with self._db.read() as tx:
@@ -125,9 +115,7 @@ class RelationalInsights(
             return bool(tx.all("catalog_has_move_record")[0][0])
 
     def schema(self) -> tuple[int, int]:
-        """Return the schema version, and the oldest schema version that code must support in order to write to the
-        store.
-        """
+        """Return the schema version, and the oldest one that code must support in order to write to the store."""
         with self._db.read() as tx:
             return _read_schema_version(tx)
 
@@ -152,10 +140,7 @@ class RelationalInsights(
         return facts | self.engine_facts()
 
     def engine_facts(self) -> dict[str, Any]:
-        """Return engine-specific health facts: name, version, durability, sizes, clock and pooler.
-
-        Each engine overrides this.
-        """
+        """Return the engine's own facts for `health`. Each engine overrides this."""
         return {}
 
     def job_table_locks(self) -> list[TableLock]:

@@ -78,8 +78,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def put_webhook(self, webhook: Webhook, secret: str, by: str) -> bool:
-        """Create a webhook with this secret, or update an existing one and keep its secrets. Returns True only if it is
-        new.
+        """Create a webhook with this secret, or update an existing one and keep its secrets. Return whether it is new.
 
         The webhook receives the events that are committed from now on.
         """
@@ -94,10 +93,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @retry_transient
     def delete_webhook(self, webhook: str) -> bool:
-        """Delete a webhook.
-
-        Past deliveries stay in the history, and unsent ones are dropped. Returns False if it is unknown.
-        """
+        """Delete a webhook. Past deliveries stay in the history, and unsent ones are dropped."""
         with self._db.write() as tx:
             tx.all("webhook_lock")
             deleted = tx.run("webhook_delete", webhook=webhook) > 0
@@ -209,9 +205,7 @@ class WebhookMethods(StoreMethods, ABC):
     # ── delivery attempts ─────────────────────────────────────────────────────────────────────────────────────────
     @retry_transient
     def save_delivery_body(self, delivery_id: bytes, body: str, form: Format) -> DeliveryRow | None:
-        """Save the body of a webhook message unless one is already saved, and return the delivery with its
-        saved body.
-        """
+        """Save the body of a message unless one is already saved, and return the delivery with its saved body."""
         with self._db.write() as tx:
             tx.run("delivery_body", id=delivery_id, body=storable(body), format=form)
             return _read_delivery(tx, delivery_id)
@@ -272,10 +266,7 @@ def _create_selected_deliveries(
 def _deliveries_from_outbox(
     tx: Tx, taken: Sequence[Row], ids: Callable[[int], list[bytes]]
 ) -> tuple[int, list[NewJob]]:
-    """Create a webhook message, and a job that sends it, for each event that was taken from the table `outbox`.
-
-    Returns the number of events and the new jobs.
-    """
+    """Create a message and its job for each event that was taken. Return the number of events and the new jobs."""
     rows = [row for outbox_row in taken if (row := _delivery_params(tx, outbox_row))]
     deliveries = [{**row, "id": job_id} for row, job_id in zip(rows, ids(len(rows)), strict=True)]
     return len(taken), _enqueue_deliveries(tx, deliveries)
@@ -325,9 +316,7 @@ class WebhookReading(StoreMethods):
         before: bytes | None = None,
         limit: int = 50,
     ) -> list[DeliveryRow]:
-        """Return a page of deliveries, newest first, optionally filtered by webhook, state and the job they
-        are about.
-        """
+        """Return a page of deliveries, newest first, optionally filtered by webhook, state and the job they concern."""
         conditions = {
             "webhook": webhook,
             "state": state,

@@ -56,12 +56,10 @@ class ContinuousScheduleMethods(ControlMethods):
 
     @retry_transient
     def record_passes(self, passes: Sequence[Passes]) -> list[Passes]:
-        """Record that tasks with `continuous=True` have completed more iterations.
+        """Count each pass as a success of its schedule, and reset its job's failure counters.
 
-        Such a task runs as one long job that calls the task's function again and again. Each successful call counts as
-        a success of the task's schedule, and resets the job's failure counters. Jobs whose run has ended in the
-        meantime are skipped. Returns the reports that are dealt with. Repeat the others later, because another
-        transaction is saving their schedule.
+        Jobs whose run has ended in the meantime are skipped. Returns the reports that are dealt with. Repeat the others
+        later, because another transaction is saving their schedule.
 
         To avoid deadlocks, this locks jobs first and schedules second, like the transaction that finishes a job.
         """

@@ -55,9 +55,7 @@ class ScheduleReading(StoreMethods):
         return ScheduleCountsRow(*map(int, self._read_rows("schedule_counts")[0]))
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:
-        """Return what happened at each due time of a schedule before `before` (job created or skipped),
-        newest first.
-        """
+        """Return whether each due time of a schedule before `before` got a job or was skipped, newest first."""
         older = LATEST_AT if before is None else before
         rows = self._read_rows("firing_page", schedule=schedule, older_at=older, limit=page_size(limit))
         return [FiringRow(*row) for row in rows]
@@ -120,10 +118,9 @@ def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[s
 
 
 def encode_seen_successes(schedule: Schedule, success_counts: Mapping[str, int]) -> str:
-    """Return, as a JSON object, how often each schedule that `schedule` depends on has succeeded so far.
+    """Return how often each schedule that `schedule` depends on has succeeded, as JSON such as `{"import": 7}`.
 
-    For example, "report" depends on "import". Each time "report" creates a job, it saves a value such as `{"import":
-    7}`. It creates its next job only after the eighth success of "import".
+    It is saved with each job of `schedule`, and later passed to `unmet` as `seen`.
     """
     return msgspec.json.encode(
         {name: success_counts[name] for name in schedule.depends_on if name in success_counts}

@@ -155,10 +155,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @retry_transient
     def delete_schedule(self, schedule: str) -> bool:
-        """Delete a schedule but keep its jobs. Returns False if it does not exist.
-
-        Raises Refused if the schedule is a routine that a live worker declares.
-        """
+        """Delete a schedule but keep its jobs. Raises Refused if it is a routine that a live worker declares."""
         with self._db.write() as tx:
             stored = _lock_schedule(tx, schedule, "schedule_lock_for_change")
             if stored is None:
@@ -310,9 +307,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
 
 def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
-    """Raise Refused if a schedule declared in code would replace one of the same name added at run time, or
-    vice versa.
-    """
+    """Raise Refused if a schedule declared in code would replace one added at run time, or vice versa."""
     if row.definition.kind is schedule.kind:
         return
     name = schedule.name
@@ -428,11 +423,7 @@ def _anchored(schedule: Schedule, now: int) -> Schedule:
 
 
 def _with_previous_anchor(before: Schedule, schedule: Schedule, now: int) -> Schedule:
-    """Keep the run times of an interval schedule from shifting when the schedule is edited.
-
-    An interval such as "every hour" is counted from a start time, the "anchor". If the edit leaves the interval
-    unchanged, the returned schedule has the same start time as `before`.
-    """
+    """Keep the time from which an edited schedule's intervals are counted, unless the interval itself has changed."""
     if before.rule is not None and schedule.rule is not None and before.rule.every_us == schedule.rule.every_us:
         return _anchored(schedule, before.rule.anchor_at or now)
     return _anchored(schedule, now)
@@ -489,16 +480,10 @@ def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None
 
 
 class DueTimeMethods(StoreMethods):
-    """Store methods that correct the due times of retries and schedules.
-
-    This is needed after the clock was set back, or the rules of a time zone have changed.
-    """
+    """Store methods that correct due times after the clock was set back, or the rules of a time zone have changed."""
 
     def correct_retries(self, limit: int) -> int:
-        """Correct the due times of job retries that were scheduled while the system clock was wrongly ahead.
-
-        Handles up to `limit` retries, and returns their number.
-        """
+        """Correct up to `limit` retries that were scheduled while the clock was wrongly ahead. Return their number."""
         if not self._read_rows("retries_ahead_any"):
             return 0
         return sum(self._write_batch("retries that are due too late", _correct_retries, limit))
@@ -527,10 +512,7 @@ class DueTimeMethods(StoreMethods):
             self._write_one("schedule_correct", schedule=name, revision=revision, **times)
 
     def next_admission(self) -> int | None:
-        """Return the next time at which a job that is held back by a named `Limit` may start, or None.
-
-        Such a job is waiting either for the rate limit to allow it, or for a pause to end.
-        """
+        """Return the next time at which the rate or the pause of a named `Limit` lets a waiting job start, or None."""
         return self._read_rows("next_admission")[0][0]
 
     def next_start(self) -> int | None:
@@ -561,10 +543,7 @@ MAX_DORMANT = 200
 
 
 def next_check_at(tx: Tx) -> int | None:
-    """Return the time of the next check, or None if none is needed until something changes.
-
-    A check looks for the jobs that schedules must create. Finding its time locks none of the schedules.
-    """
+    """Return when the schedules must next be checked, or None if not until something changes. This locks nothing."""
     code = DeployedCode(tx)
     *times, now, unreported = tx.all("schedule_next", after_at=FAR_PAST)[0]
     if unreported or any(_finished_waiting(tx, code)):

@@ -65,10 +65,7 @@ def _run_states(tx: Tx, row: ScheduleRow) -> tuple[tuple[bytes, str], ...]:
 
 
 def _limit_waits(tx: Tx, live: Sequence[tuple[bytes, str]]) -> Iterator[tuple[bytes, LimitWait]]:
-    """Find the jobs of a schedule that are blocked by a concurrency or rate limit, such as one job per customer.
-
-    Yields (job id, status of the limit). Only the first few waiting jobs are checked.
-    """
+    """Yield (job id, status of the limit) for those of a schedule's first few waiting jobs that a limit blocks."""
     waiting = [job_id for job_id, state in live if state == State.WAITING][:MAX_LISTED]
     waits = ((job_id, limit_wait_of(tx, job_id)) for job_id in waiting)
     yield from ((job_id, line) for job_id, line in waits if line is not None)
