@@ -20,19 +20,13 @@ from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
 HOLD_US = 2 * MINUTE
-"""How long a process locks an alert channel, such as email, in order to send one message.
-
-If that process dies, another process may use the channel after this time.
-"""
+"""How long a process locks a channel to send one message. If it dies, another may take over after this time."""
 MAX_RETRY_US = 2 * MINUTE
 COUNT_CAP = 10_000
 
 
 class AlertRound:
-    """Sends pending alerts to channels such as Slack or e-mail, each when its next check is due.
-
-    Several processes may safely do this at once.
-    """
+    """Sends pending alerts to the channels. Several processes may safely do this at once."""
 
     def __init__(
         self,
@@ -57,10 +51,7 @@ class AlertRound:
             store.encryption.concealing = True
 
     def run(self) -> None:
-        """Send alerts to each channel, such as Slack or e-mail, that is due for a check.
-
-        Channels whose last message failed come last, so that their timeouts delay no others.
-        """
+        """Serve each channel that is due. Failing channels come last, so that their timeouts delay no others."""
         for channel in sorted(self._store.alert_channels(), key=lambda channel: bool(channel.error)):
             if channel.is_due and can_send(channel.kind):
                 self._serve(channel)
@@ -91,7 +82,7 @@ class AlertRound:
         )
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
-        """Send the pending alerts of one channel, such as Slack, in order. Return the delay until its next check.
+        """Send the pending alerts of one channel in order. Return the delay until its next check.
 
         Sending stops at the first failure. The channel's state is saved before each message. If another process has
         taken over the channel, that save is refused and sending stops too.

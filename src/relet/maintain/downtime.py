@@ -34,10 +34,7 @@ class _Span(NamedTuple):
 
 
 class DowntimeTracker:
-    """Detects when this process was suspended or could not write to the store.
-
-    It uses a clock that keeps counting while the host sleeps.
-    """
+    """Detects downtime, with a clock that keeps counting while the host sleeps."""
 
     def __init__(
         self, worker: str, connectivity: Connectivity, clock: Clock, slept: Callable[[], int], cpu_us: Callable[[], int]
@@ -72,10 +69,9 @@ class DowntimeTracker:
             self._cpu_used_us = used
 
     def unrecorded(self, delays: Sequence[tuple[int, int]]) -> list[Downtime]:
-        """Return the periods of downtime that this process has noticed, but has not yet saved in the database.
+        """Return the periods of downtime that are not saved in the store yet.
 
-        Downtime means that the process was suspended, or could not write to the database. A period that is still going
-        on is included, and later calls return it again with a later end.
+        A period that is still going on is included, and later calls return it again with a later end.
 
         `delays` lists further (start, end) periods to count, in which the database connection reported delayed writes.
         """
@@ -94,11 +90,7 @@ class DowntimeTracker:
         return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]
 
     def _is_due_to_suspension(self, refused: _Span) -> bool:
-        """Return whether the database only seemed to be down because this process was frozen.
-
-        `refused` is the period in which the database seemed to be down. Returns True if one freeze covered more than
-        half of that period.
-        """
+        """Return whether one suspension covered more than half of `refused`, in which the store seemed to be down."""
         return any(2 * refused.overlap_us(suspension) > refused.us for suspension in self._suspensions)
 
     def mark_recorded(self) -> None:

@@ -16,10 +16,7 @@ from relet.store.port.store import Store
 
 
 class ProcessInbox(msgspec.Struct):
-    """Create jobs from the requests that SQL clients inserted into the inbox table, oldest first.
-
-    Only requests for this worker's tasks are handled, and each is removed from the table.
-    """
+    """Turn the inbox's requests for this worker's tasks into jobs, oldest first, and remove them from the table."""
 
     name = "process inbox"
     every_us = BUSY_US

@@ -33,11 +33,7 @@ class EnforceMaxBacklog:
         return None
 
     def _count_jobs(self, store: Store) -> list[QueueRow]:
-        """Return all queues with exact job counts.
-
-        The store stops counting at a given cap, so the query is repeated with higher caps until no count reaches the
-        cap.
-        """
+        """Return all queues with exact job counts. The store counts only up to a cap, which is raised as needed."""
         cap = 2 * self._max_backlog
         while True:
             queues = store.insights.queues(cap)

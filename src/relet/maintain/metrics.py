@@ -80,10 +80,7 @@ class WriteMetrics:
         self._clock = clock
         self._emit = emit
         self._samples: deque[tuple[int, int, int]] = deque([(clock.steady(), 0, 0)])
-        """Recent samples of the worker's totals, as (time, successes, failures).
-
-        The oldest sample is from before the health check's time window, and serves as the baseline for that window.
-        """
+        """Recent totals, as (time, successes, failures). The oldest precedes the health window, as its baseline."""
         self._evaluated_at = clock.steady() - HEALTH_CHECK_US
         """The time of this worker's last health check.
 
@@ -117,10 +114,7 @@ class WriteMetrics:
             run_one(f"worker {self._worker}", partial(self._evaluate_worker, store, self._tally(now, rules), rules))
 
     def _record_depths(self, store: Store, rules: Rules) -> bool:
-        """Record the queue depths if it is time to and no other worker has done so.
-
-        Return whether this worker recorded them.
-        """
+        """Record the queue depths and return True, unless it is too early or another worker has done so."""
         wanted = self._pending_check is None or (
             PendingWork.DEPTH in self._pending_check.pending and not store.confirm_health(rules)
         )
@@ -156,9 +150,7 @@ class WriteMetrics:
         self._counts.mark_written(selected)
 
     def _tally(self, now: int, rules: Rules) -> HealthTally:
-        """Return the numbers of this worker's successful and failed runs in the recent period over which health is
-        evaluated.
-        """
+        """Return the numbers of this worker's successful and failed runs within the health window."""
         succeeded, failed = self._counts.totals()
         self._samples.append((now, succeeded, failed))
         while len(self._samples) > 1 and self._samples[1][0] <= now - rules.window_us:

@@ -12,10 +12,7 @@ from relet.store.port.store import Store
 
 MAX_QUEUES = 20
 HEAD_JOBS = 20
-"""How many jobs at the front of each queue are checked for a missing encryption key.
-
-Checking the front is enough, because jobs that no worker can claim pile up there.
-"""
+"""How many jobs are checked at the front of each queue, where the jobs that no worker can claim pile up."""
 
 
 class ReportMissingKeys:

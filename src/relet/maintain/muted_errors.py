@@ -11,10 +11,7 @@ from relet.store.port.store import Store
 
 
 class ResolveMuted(msgspec.Struct):
-    """Mark dead letters as resolved if an operator has chosen to ignore (mute) that error for their task.
-
-    The first run checks all dead letters, and later runs only the new ones.
-    """
+    """Resolve muted dead letters. The first run checks all dead letters, and later runs only the new ones."""
 
     name = "resolve muted dead letters"
     every_us = 2 * SECOND

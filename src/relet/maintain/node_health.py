@@ -1,7 +1,4 @@
-"""Periodically record when the PostgreSQL servers were last healthy.
-
-This is done only if the database URL lists several servers, such as a primary and its replicas.
-"""
+"""Record when the PostgreSQL servers were last healthy, if the database URL lists several of them."""
 
 from __future__ import annotations
 

@@ -24,9 +24,7 @@ BATCH = 200
 
 
 class CreateWebhookDeliveries(msgspec.Struct):
-    """Create a webhook message and a delivery job for each new event, and start this worker's webhook
-    sender if needed.
-    """
+    """Create a webhook message and a delivery job for each new event, and start this worker's sender if needed."""
 
     name = "queue webhooks"
     every_us = 250 * MS
@@ -46,10 +44,7 @@ class CreateWebhookDeliveries(msgspec.Struct):
         return MS if full else None
 
     def _declare(self, store: Store) -> None:
-        """Create the limit on concurrent webhook deliveries in the store, on the first call only.
-
-        Delivery jobs refer to this limit, and cannot start until it exists.
-        """
+        """Create the limit on concurrent deliveries, on the first call only. No delivery job can start without it."""
         if not self._declared:
             store.declare_limits({LIMIT: QueueRule(MAX_CONCURRENT_DELIVERIES)}, "relet")
             self._declared = True

@@ -15,21 +15,11 @@ BUSY_US = 250 * MS
 BUSY_WITH_FLOWS_US = 100 * MS
 """A worker that has flows looks more often, because an event that was emitted in a transaction waits for it."""
 IDLE_US = SECOND
-"""How often an idle worker checks for background work, such as making delayed jobs ready.
-
-Workers are not notified of delayed jobs, so such a job may start late by up to this interval.
-"""
+"""How often an idle worker polls. It is not notified of delayed jobs, so they may start late by up to this time."""
 SOON_US = BUSY_US + IDLE_US
-"""How far ahead a worker looks when it polls for background work, such as making delayed jobs ready.
-
-Work that will be due within this time is already reported as pending, so that it can start on time.
-"""
+"""Work that will be due within this time is already reported as pending, so that it can start on time."""
 LATE_US = 100 * MS
-"""How late the worker's poll for background work (`PendingCheck`) may be before another thread steps in.
-
-That poll also picks up operator commands, such as "stop". If it is overdue by more than this, the heartbeat thread
-starts to check for commands itself.
-"""
+"""If the poll is overdue by more than this, the heartbeat thread checks for operator commands, such as "stop"."""
 IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
@@ -44,18 +34,11 @@ RESERVE_SLOWDOWN = 4
 """The factor by which a worker lengthens its maintenance polling interval when enough other workers are polling."""
 COUNT_PEERS_US = 6 * SECOND
 _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
-"""The kinds of background work that must happen on time, such as making delayed jobs ready.
-
-While such work is pending, a worker polls at its full rate. Otherwise it may poll less often and rely on other workers.
-"""
+"""While such work is pending, a worker polls at its full rate. Otherwise it may slow down and rely on other workers."""
 
 
 class PendingCheck:
-    """Polls the store for background work that needs doing, such as making delayed jobs ready.
-
-    A maintenance task sleeps until this poll finds work for it. The task's attribute `runs_when` says which kind of
-    work it handles.
-    """
+    """Polls the store for operator commands, and for the work that maintenance tasks name in their `runs_when`."""
 
     name = "check pending work"
 
@@ -69,22 +52,15 @@ class PendingCheck:
         *,
         has_flows: bool = False,
     ) -> None:
-        """Set up a worker's poll for background work, such as making delayed jobs ready.
+        """Set up the poll. The return value of `progress` changes whenever the worker finishes a job.
 
-        `progress` tells whether the worker is busy: its return value changes whenever the worker finishes a job.
-
-        `tasks` names the worker's tasks. The poll also looks for jobs of these tasks that clients have submitted with a
-        plain SQL insert into the table `inbox`.
+        The poll also looks for requests in the table `inbox` that are for the worker's `tasks`.
         """
         self.every_us = min(poll_us, IDLE_US)
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
-        """The kinds of background work, such as making delayed jobs ready, that were pending at the last poll."""
+        """The kinds of work that were pending at the last poll."""
         self.skip_polls_until = FAR_PAST
-        """The time until which the heartbeat thread need not poll for operator commands, such as "stop".
-
-        This avoids duplicate queries, because `PendingCheck` looks for those commands too. Each check that finds no
-        command extends the time.
-        """
+        """Until when the heartbeat thread need not poll for operator commands. Each poll that finds none extends it."""
         self._busy_us = BUSY_WITH_FLOWS_US if has_flows else BUSY_US
         self._session = session
         self._tasks = tasks

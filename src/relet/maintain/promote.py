@@ -20,11 +20,10 @@ class Promote:
     runs_when = PendingWork.DUE
 
     def __init__(self, poll_us: int, notify_work: NotifyWork, *, flows: bool = False) -> None:
-        """Set up the maintenance task that moves delayed jobs to the state `ready` when they are due.
+        """Pass `flows=True` if this worker runs flows.
 
-        Pass `flows=True` if this worker runs flows. The worker then rereads its queues from the front whenever jobs
-        become ready, instead of continuing where it left off. This is needed because a flow that resumes after a wait
-        is put at the front of its queue.
+        The worker then rereads its queues from the front whenever jobs become ready, because a flow that resumes after
+        a wait is put at the front of its queue.
         """
         self._flows = flows
         self.every_us = min(poll_us, BUSY_US)

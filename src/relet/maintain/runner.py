@@ -26,20 +26,12 @@ from relet.store.port.store import Store
 FIRST_RETRY_US = SECOND // 5
 MAX_TASK_RETRY_US = 5 * SECOND
 FALLBACK_INTERVAL_US = 600 * SECOND
-"""The interval at which a maintenance task runs even though no pending work was detected for it.
-
-This is a safety net, so that work that `PendingCheck` misses is delayed but still done.
-"""
+"""How often a maintenance task runs even without pending work, in case `PendingCheck` has missed some."""
 _SWEEP = "sweep"
-"""The name under which a "sweep" is scheduled.
-
-A sweep is one run of every housekeeping task that can make jobs ready, such as the one that releases delayed jobs.
-"""
+"""The name under which `MaintenanceRunner.sweep` is scheduled."""
 
 
 class SweepResult(NamedTuple):
-    """The result of one round of the housekeeping that makes jobs ready, such as releasing delayed jobs."""
-
     has_more_work: bool
     failed: bool
     is_sparing_jobs: bool
@@ -108,10 +100,10 @@ class MaintenanceRunner:
                 self._changed.notify()
 
     def sweep(self) -> Future[SweepResult]:
-        """Ask the maintenance thread to look for jobs that can become ready now, such as delayed jobs that are due.
+        """Ask the thread for a sweep, which is one run of every maintenance task that can make jobs ready.
 
-        The thread first runs any maintenance that is already due. It then runs each check for such jobs once, even if
-        none are expected. Wait for the returned future before calling this again.
+        The thread first runs any maintenance that is already due. The sweep then runs even if no work is expected.
+        Wait for the returned future before calling this again.
         """
         self._sweep = Future()
         self.expedite(_SWEEP, 0)
@@ -185,10 +177,9 @@ class MaintenanceRunner:
         return SweepResult(has_more_work, failed, isinstance(reclaim, Reclaim) and reclaim.is_sparing_jobs)
 
     def _schedule(self, task: MaintenanceTask, delay_us: int | None) -> None:
-        """Schedule a maintenance task's next run, unless it is already scheduled to run sooner.
+        """Schedule a task's next run, unless it is already scheduled to run sooner.
 
-        One task, `PendingCheck`, polls the database for work on behalf of other maintenance tasks. After it has run,
-        this method also schedules the tasks for which it found work.
+        After `PendingCheck` has run, also schedule the tasks for which it found work.
         """
         name = task.name
         now = self._clock.steady()

@@ -26,10 +26,7 @@ BATCH = 100
 
 
 class FireSchedules(msgspec.Struct):
-    """Create the jobs of schedules that are due.
-
-    If a schedule will be due soon, the check is repeated at exactly that time.
-    """
+    """Create the jobs of schedules that are due. If one will be due soon, run again at exactly that time."""
 
     name = "fire"
     every_us = SECOND
@@ -39,10 +36,7 @@ class FireSchedules(msgspec.Struct):
     notify_work: NotifyWork
     emit: Emitter
     fired_once: set[str] | None = None
-    """For a `--burst` worker, the names of the schedules that have already created a job. Otherwise None.
-
-    A `--burst` worker exits when it runs out of work, so it lets each schedule create only one job.
-    """
+    """The schedules that have fired, if this is a `--burst` worker, which lets each create only one job. Else None."""
     _unreadable: frozenset[str] = frozenset()
 
     def run(self, store: Store) -> int | None:
@@ -83,10 +77,7 @@ class FireSchedules(msgspec.Struct):
             self.emit("schedule.recovered", schedule=schedule)
 
     def _report_skipped(self, result: FiringRound) -> None:
-        """Report the scheduled runs that were skipped.
-
-        Emits one event per schedule and reason, with the number of skipped runs and the earliest due time.
-        """
+        """Emit one event per schedule and reason, with the number of skipped runs and the earliest due time."""
         grouped: dict[tuple[str, str], list[int]] = {}
         for schedule, due_at, reason in result.passed:
             grouped.setdefault((schedule, reason), []).append(due_at)

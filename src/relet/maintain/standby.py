@@ -15,31 +15,21 @@ from relet.store.port.store import Store
 from relet.store.port.values import Seat
 
 PREFERRED_WAIT_POLLS = 3
-"""How many polls a standby worker waits before it becomes active, if a preferred worker (lower `rank`) exists.
-
-The wait gives the preferred worker the chance to become active first.
-"""
+"""For how many polls a standby worker leaves a free seat to a preferred worker, which is one with a lower `rank`."""
 STARTUP_WAIT_POLLS = 20
-"""How many polls a standby worker waits before it becomes active, if it has not yet seen any active worker.
-
-The other workers may still be starting. The wait gives a preferred one (with a lower `rank`) the chance to become
-active first.
-"""
+"""The same wait if it has not yet seen an active worker, because a preferred one may still be starting."""
 PROMISE_WAIT_POLLS = 30
-"""How many polls a standby worker waits when another worker was chosen to become active but has not taken over.
-
-After that, the waiting worker asks to become active itself.
-"""
+"""For how many polls a standby worker leaves the seat to a chosen successor that has not taken over."""
 
 
 class AcquireSeat(msgspec.Struct):
-    """Switch this worker between active and standby. In an active/standby group, only the active worker claims jobs.
+    """Switch this worker between active and standby.
 
     This worker becomes active if no other worker is. It steps down if another worker is chosen to take over. Each check
     normally costs one database read.
 
-    The active role (the "seat") has no lease of its own, and ends with the active worker's ordinary lease. When that
-    lease expires, the worker stops claiming jobs and is deregistered, so a standby worker can take over.
+    The seat has no lease of its own, and ends with the active worker's ordinary lease. When that lease expires, the
+    worker stops claiming jobs and is deregistered, so a standby worker can take over.
     """
 
     name = "seat"
@@ -50,10 +40,7 @@ class AcquireSeat(msgspec.Struct):
     session: Callable[[], bytes | None]
     is_leaving: Callable[[], bool]
     on_seat_change: Callable[[bytes, bool], None]
-    """Called when this worker becomes active (may claim jobs) or goes on standby.
-
-    The arguments are the worker's session id and whether it is now active.
-    """
+    """Called with the worker's session id and whether it is now active, when it becomes active or goes on standby."""
     emit: Emitter
     failback: bool
     """Whether this standby worker takes over from a less preferred active worker, meaning one with a higher `rank`."""
@@ -84,11 +71,7 @@ class AcquireSeat(msgspec.Struct):
         return None
 
     def _should_wait(self, seat: Seat) -> bool:
-        """Return whether this standby worker should delay taking over, so that a preferred worker can do so first.
-
-        It waits only for a limited time, because the preferred worker may be stuck even though its lease is still
-        valid.
-        """
+        """Return whether to leave the seat to a preferred worker. The wait is limited, because it may be stuck."""
         if seat.heir is not None or not self.rank:
             return False
         self._free_polls += 1

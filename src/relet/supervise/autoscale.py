@@ -36,7 +36,7 @@ class ScaleTo(NamedTuple):
 
 
 class WorkerEstimate(NamedTuple):
-    """An estimate of how many workers are needed, and the time at which the supervisor received it from a worker."""
+    """A worker's estimate, and the time at which the supervisor received it."""
 
     at: int
     wanted: int
@@ -47,9 +47,8 @@ class Scaler:
 
     def __init__(self) -> None:
         self._request_number = 0
-        """The sequence number of the supervisor's latest request to estimate how many workers are needed."""
+        """The sequence number of the latest request for an estimate."""
         self._awaiting_reply = False
-        """True while the supervisor waits for a worker's estimate of how many workers are needed."""
         self._requested_at = -ESTIMATE_INTERVAL_US
         self._estimates: list[WorkerEstimate] = []
 
@@ -74,11 +73,7 @@ class Scaler:
         return RequestEstimate(min(online), Weigh(self._request_number, len(online), program.scaling.within_us))
 
     def _stabilize(self, program: Program, wanted: int, now: int) -> int:
-        """Smooth the estimates of how many workers are needed, and return how many to run.
-
-        `wanted` is the newest estimate. The result is the highest estimate of the last cool-down period, clamped to the
-        configured minimum and maximum.
-        """
+        """Add the estimate `wanted`, and return the highest of the cool-down period, within the allowed range."""
         scaling = program.scaling
         self._estimates = [estimate for estimate in self._estimates if now - estimate.at < scaling.cooldown_us] + [
             WorkerEstimate(now, wanted)

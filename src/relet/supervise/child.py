@@ -118,10 +118,7 @@ class SlotProcess:
         self.pid = self._process.pid
 
     def send_order(self, order: Order) -> None:
-        """Send a control message, such as a drain request, to the process.
-
-        A failure is ignored, because a dead process is detected by its missing status reports.
-        """
+        """Send a control message. A failure is ignored, because missing status reports reveal a dead process."""
         with suppress(OSError):
             self.channel.send(frame(order))
 

@@ -38,19 +38,14 @@ from relet.work.supervised.client import REPORT_US
 
 TABLE = "up"
 CONFIG_ERROR_EXIT_CODES = (2, 3, 78)
-"""The exit statuses with which Relet's own commands report a wrong configuration.
-
-They are 2 for invalid usage, 3 for an app that was not found, and 78 (EX_CONFIG).
-"""
+"""How Relet's commands exit on a wrong configuration: 2 for invalid usage, 3 for a missing app, or 78 (EX_CONFIG)."""
 _RELET = (sys.executable, "-m", "relet")
 
 Section = Mapping[str, object]
 
 
 class SectionKey(msgspec.Struct, frozen=True):
-    """A key in a program's configuration section, with the field that it sets and a parser that may raise
-    UsageError.
-    """
+    """A key in a program's section, with the field that it sets and a parser that may raise UsageError."""
 
     field: str
     read: Callable[[object, str], Any]

@@ -57,11 +57,7 @@ class Delete(_Named, tag="delete", frozen=True):
 
 
 class Scale(msgspec.Struct, tag="scale", frozen=True):
-    """A request to change how many instances of a program run.
-
-    When scaling down, the instances whose indexes are listed in `going` are removed first. After those, the instances
-    with the highest indexes are removed.
-    """
+    """A request to change how many instances of a program run. `going` is as in `Fleet.scale`."""
 
     name: str
     instances: int

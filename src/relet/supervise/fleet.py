@@ -151,10 +151,7 @@ class Fleet:
             self.do(slot, actions)
 
     def request_estimate(self, slot: Slot, request: Weigh) -> None:
-        """For autoscaling, ask this instance's worker process to estimate how many workers are needed.
-
-        The worker includes the estimate in its next status reports.
-        """
+        """Ask this instance's worker how many workers are needed. It answers in its next status reports."""
         if slot.current is not None:
             self.do(slot, [SendOrder(slot.current.number, request)])
 
@@ -482,11 +479,7 @@ def _usage_sample(before: UsageSample | None, current_usage: ProcessUsage, now: 
 
 # ── Rolling reloads ───────────────────────────────────────────────────────────────────────────────────────────────────
 class RollingReload:
-    """The progress of a rolling reload. It chooses the next process to replace, and records each result.
-
-    It replaces the supervised processes one or a few at a time, and is aborted as soon as a new process fails to become
-    ready. This class does no I/O.
-    """
+    """Chooses the next process to replace, and aborts as soon as a new one fails to become ready. It does no I/O."""
 
     def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
         """Prepare a rolling reload of supervised processes.
@@ -518,10 +511,7 @@ class RollingReload:
         return name
 
     def finish_slot(self, name: str, error: str) -> None:
-        """Record the result of replacing one supervised process.
-
-        `error` is empty on success, or else describes the failure.
-        """
+        """Record the result of replacing one process. `error` is empty on success."""
         if name not in self._in_progress:
             return
         self._in_progress.remove(name)

@@ -34,10 +34,7 @@ SUFFIX = ".log"
 
 
 class LogFile:
-    """The log file of one program instance.
-
-    A slow or full disk never blocks the caller. Lines are dropped and counted instead.
-    """
+    """The log file of one instance. If the disk is slow or full, it drops and counts lines instead of blocking."""
 
     def __init__(
         self, path: Path, max_bytes: int = MAX_FILE_BYTES, keep: int = MAX_ARCHIVES, clock: Clock | None = None
@@ -151,10 +148,7 @@ class LogFolder:
 
 
 def archives(path: Path) -> dict[int, Path]:
-    """Return a log's rotated files by their number.
-
-    While a file is being compressed it exists in both forms, and the uncompressed one is returned.
-    """
+    """Return a log's rotated files by number. Of a file that is being compressed, return the uncompressed form."""
     by_number: dict[int, Path] = {}
     for file in sorted(path.parent.iterdir()):
         number = file.name.removeprefix(f"{path.name}.").removesuffix(".gz")
@@ -252,10 +246,7 @@ class _Tail:
         return list(lines)
 
     def more(self) -> Iterator[SlotLine]:
-        """Yield the lines written since the previous call.
-
-        Lines can be missed only if the file was rotated twice since that call.
-        """
+        """Yield the lines written since the previous call. Some are missed only if the file was rotated twice since."""
         if self._file.tell() > os.fstat(self._file.fileno()).st_size:
             self._file.seek(0)  # The file has been truncated.
         yield from self._lines(self._file)

@@ -70,10 +70,7 @@ class Orphan(NamedTuple):
     needs_sigterm: bool
     """True if the process must be sent SIGTERM, because it does not notice the supervisor's exit by itself."""
     mark: str
-    """The value of the environment variable `RELET_RUN`, which the process's descendants inherit.
-
-    It is used to find those descendants and kill them too. If it is empty, they are left running.
-    """
+    """The value of `RELET_RUN`, by which the process's descendants are found and killed. Empty leaves them running."""
     workers: tuple[tuple[int, str], ...] = ()
     """The PID and the start time of each worker inside the command. They may outlive their launcher."""
 
@@ -105,10 +102,7 @@ def terminate(orphan: Orphan, announced: set[int]) -> Orphan:
 
 
 def read_record(record: Path) -> list[Orphan]:
-    """Return the child processes that a supervisor listed in the file `record`.
-
-    The list is empty if the file is unreadable or from an earlier boot.
-    """
+    """Return the processes listed in `record`, or an empty list if the file is unreadable or from an earlier boot."""
     try:
         boot, *lines = record.read_text().splitlines()
     except (OSError, ValueError):
@@ -131,10 +125,7 @@ def boot_id() -> str:
 
 
 def kill(orphan: Orphan) -> None:
-    """Kill a process that a dead supervisor has left behind.
-
-    If the supervisor tracked its subprocesses (`orphan.mark`), also kill its process group and all its descendants.
-    """
+    """Kill the process. If it has a `mark`, also kill its process group and all its descendants."""
     for target in (-orphan.pid, *descendants(orphan.pid)) if orphan.mark else (orphan.pid,):
         signal_to(target, signal.SIGKILL)
 

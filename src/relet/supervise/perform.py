@@ -26,10 +26,7 @@ NEVER = FAR_FUTURE
 
 
 class RequestHandler:
-    """Applies control requests, such as stop or reload, to the supervised programs.
-
-    A request is answered at once, or when its effect is complete.
-    """
+    """Applies control requests, such as stop or reload. Each is answered at once, or when its effect is complete."""
 
     def __init__(
         self,
@@ -134,10 +131,7 @@ class RequestHandler:
                     self._run_cron_restart(program)
 
     def _run_cron_restart(self, program: Program) -> None:
-        """Restart a program because its `cron_restart` time has come.
-
-        Instances that have finished normally are started again, and the others get a rolling reload.
-        """
+        """Start the program's instances that have finished normally, and give the others a rolling reload."""
         slots = self._fleet.named((program.name,))
         done = [slot for slot in slots if slot.is_finished and not slot.error]
         for slot in done:
@@ -207,10 +201,7 @@ class RequestHandler:
         return self._follower.follow(self._read_programs) if self._follower else (self._read_programs(), "")
 
     def _update_programs(self, old: dict[str, Program], new: dict[str, Program]) -> set[str]:
-        """Add, remove and update programs to match the new configuration.
-
-        Returns the names of the program instances that were kept.
-        """
+        """Add, remove and update programs to match the new configuration. Return the names of the kept instances."""
         running = set(self._fleet.slots)
         self._fleet.delete(
             [slot for slot in self._fleet.slots.values() if slot.program.name in old.keys() - new.keys()]
@@ -298,7 +289,6 @@ def _lease_age(process: ProcessState, now: int) -> float | None:
 
 
 def slot_info(fleet: Fleet, slot: Slot) -> SlotInfo:
-    """Return the status record of a slot (one instance of a program)."""
     now = fleet.clock.steady()
     process = slot.displayed_process
     child = fleet.children.get(process.number) if process else None

@@ -18,23 +18,17 @@ _SUFFIX = ".children"
 
 
 class ProcessRecord:
-    """Keeps a file that lists the supervisor's child processes, so that they can be stopped if the supervisor dies.
-
-    It also runs the watcher process (`orphans.py`) that reads the file and stops them in that case.
-    """
+    """Keeps that file, and runs the watcher process (`orphans.py`), which stops the listed processes in that case."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._file = folder / f"none{_SUFFIX}"
         self._watcher: subprocess.Popen[bytes] | None = None
         self.error = ""
-        """The reason why the last write failed, or empty.
-
-        If it is set, the file is outdated and must be written again.
-        """
+        """The reason why the last write failed, or empty. If it is set, the file must be written again."""
 
     def begin(self) -> None:
-        """Create the file that lists the child processes, and start the watcher that stops them if the supervisor dies.
+        """Create the file and start the watcher.
 
         If an earlier supervisor left such a file, its processes are stopped in the background. New processes can start
         in the meantime.
@@ -74,7 +68,7 @@ class ProcessRecord:
         return self._file.with_suffix(f".{number}{orphans.WORKERS_SUFFIX}").absolute()
 
     def ensure_watcher(self) -> None:
-        """Restart the helper process that stops all programs if the supervisor crashes, in case it has died itself."""
+        """Restart the watcher if it has died."""
         if self._watcher is not None and self._watcher.poll() is not None:
             self._watcher.communicate()  # Close the pipe to the process that has exited.
             # If the watcher cannot be started, for example for lack of memory, the next call tries again.
@@ -82,10 +76,7 @@ class ProcessRecord:
                 self._watcher = _start_watcher(self._file, subprocess.PIPE)
 
     def end(self) -> None:
-        """Delete the file that lists the supervised processes, once they have all exited.
-
-        Also wait for the watcher to exit. The watcher is a helper process that stops the others if the supervisor dies.
-        """
+        """Delete the file once all processes have exited, and wait for the watcher to exit."""
         with suppress(OSError):
             self._file.unlink()
         if self._watcher is not None:
@@ -93,10 +84,7 @@ class ProcessRecord:
 
 
 def _start_watcher(file: Path, stdin: int) -> subprocess.Popen[bytes]:
-    """Start the watcher process, which stops the processes listed in `file` once its standard input ends.
-
-    It runs without site packages to keep its memory small.
-    """
+    """Start the watcher, without site packages to keep its memory small. It acts once its standard input ends."""
     command = [sys.executable, "-S", "-m", orphans.__name__, str(file.absolute())]
     package = Path(orphans.__file__).parents[2]
     return subprocess.Popen(

@@ -23,10 +23,7 @@ from relet.supervise.program import Program, ProgramKind, Restarts
 from relet.work.supervised.protocol import Drain, Order, Phase, Report, StopWorker
 
 REPLACEMENT_RETRY_US = MINUTE
-"""How long the supervisor waits before it automatically replaces a process again, after a replacement has failed.
-
-Operators can still reload during that time.
-"""
+"""The wait before the next automatic replacement after one has failed. Operators can still reload meanwhile."""
 
 
 class SlotState(StrEnum):
@@ -55,11 +52,7 @@ class Slot:
         self.index = index
         self.name = program.slot_name(index)
         self.processes: dict[int, ProcessState] = {}
-        """The processes of this program instance, by process number.
-
-        During a reload there can be several: the current process, its replacement, and old processes that are finishing
-        their jobs.
-        """
+        """The processes by number. A reload can have several: the current one, its replacement, and draining ones."""
         self.current: ProcessState | None = None
         self.replacement: ProcessState | None = None
         self.wanted = False
@@ -166,10 +159,7 @@ class Slot:
         return actions + [action for process in self.processes.values() for action in self._retire(process, now)]
 
     def pause(self, now: int) -> list[Action]:
-        """Pause this program instance: let its processes finish their jobs and exit.
-
-        No new process starts until `resume` or another command is called.
-        """
+        """Let the processes finish their jobs and exit, and start no new one until `resume` or another command."""
         paused = self.paused or self.wanted
         actions = self.drain(now)
         self.paused = paused
@@ -252,9 +242,7 @@ class Slot:
         return self._finish_replacement(_exit_reason(process, status)) + self._schedule_restart(process, status, now)
 
     def tick(self, now: int) -> list[Action]:
-        """Handle the timers that are due: readiness and stop deadlines, hangs, maximum lifetimes and
-        delayed restarts.
-        """
+        """Handle the due timers: readiness and stop deadlines, hangs, maximum lifetimes and delayed restarts."""
         actions: list[Action] = []
         for process in tuple(self.processes.values()):
             if process.due_at is not None and process.due_at <= now:
@@ -271,9 +259,7 @@ class Slot:
 
     # ── helpers ───────────────────────────────────────────────────────────────────────────────────────────────────────
     def _deactivate(self) -> list[Action]:
-        """Mark this program instance as not supposed to run, and cancel any pending restart or replacement of its
-        process.
-        """
+        """Mark this instance as not supposed to run, and cancel any pending restart or replacement."""
         self.wanted = False
         self.paused = False
         self.restart_at = None
@@ -340,10 +326,7 @@ class Slot:
         return process.stop(f"not ready within {seconds} s, its listen_timeout", now)
 
     def _finish_replacement(self, error: str = "") -> list[Action]:
-        """End this instance's reload, and return an action that reports its success or its `error`.
-
-        The list is empty if no reload was in progress.
-        """
+        """End this instance's reload, if one is in progress, and return the action that reports its result."""
         reloading, self._reloading = self._reloading, False
         return [Replaced(error)] if reloading else []
 
@@ -513,10 +496,7 @@ class ProcessState(msgspec.Struct):
 
     @property
     def hangs_at(self) -> int | None:
-        """The time by which the process must send its next status report, or it counts as hung.
-
-        None if the process is not checked for hangs, for example because it is still starting.
-        """
+        """When the process counts as hung unless it reports, or None if it is not checked, as while it starts."""
         bound = self.program.bounds.hang_us
         is_exempt = not self.program.reports or self.ready_at is None or self.stop_stage
         return None if is_exempt or not bound else self.reported_at + bound
@@ -624,8 +604,6 @@ HEALTHY_US = 30 * SECOND
 
 
 class ProcessExit(NamedTuple):
-    """The time, uptime and status with which a process exited."""
-
     at: int
     """The monotonic time of the exit."""
     lasted_us: int
@@ -641,10 +619,7 @@ class RestartAt(NamedTuple):
 
 
 class GaveUp(NamedTuple):
-    """The decision to stop restarting a process that keeps exiting, and to mark it as errored.
-
-    The supervisor starts it again at the time `until`. If `until` is None, only an operator can restart it.
-    """
+    """The decision to mark a process that keeps exiting as errored. It is retried at `until`, unless that is None."""
 
     until: int | None
     reason: str
@@ -665,10 +640,7 @@ class ExitHistory(msgspec.Struct, frozen=True):
     """
 
     ends: tuple[int, ...] = ()
-    """The times of the recent exits that count towards `max_restarts`.
-
-    An exit counts if the process ran for less than `min_uptime`, or if its exit status was not zero.
-    """
+    """The times of the recent exits that count towards `Restarts.max_restarts`."""
     unstable: int = 0
     """The number of consecutive processes that exited before `min_uptime`."""
     restarts: int = 0

@@ -63,11 +63,7 @@ def kill_abandoned(known: Collection[int], living: Collection[int]) -> None:
 
 
 def kill_marked(marks: Collection[str]) -> None:
-    """Kill the given supervised processes and their descendants, including orphans.
-
-    Each supervised process has an id in the environment variable `RELET_RUN`, which its descendants inherit. `marks`
-    lists the ids to kill.
-    """
+    """Kill the supervised processes with these markers (see `mark_of`) and their descendants, including orphans."""
     for _ in range(ROUNDS):
         pids = [int(path.name) for path in Path("/proc").glob("[0-9]*") if _read_mark(int(path.name)) in marks]
         if not pids:

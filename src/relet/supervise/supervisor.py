@@ -39,9 +39,7 @@ Handler = Callable[[int, FrameType | None], object] | int | None
 
 
 class Supervisor:
-    """Runs the configured programs until a signal or request stops it, or until all have finished or failed
-    for good.
-    """
+    """Runs the configured programs until it is stopped, or until all have finished or failed for good."""
 
     def __init__(
         self,
@@ -72,11 +70,7 @@ class Supervisor:
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
         self._signals: dict[int, None] = {}
-        """The signals that have arrived but are not handled yet.
-
-        They are recorded here instead of being read from the wake-up socket, which loses signals when its buffer is
-        full.
-        """
+        """The signals that are not handled yet. The wake-up socket would lose some when its buffer is full."""
         self._shutdown_requests = 0
         """The number of shutdown requests so far. Each one makes the shutdown more forceful."""
         self._shutdown_requested_at = -SIGNAL_DEBOUNCE_US
@@ -137,10 +131,7 @@ class Supervisor:
             self._restore_state_dir()
 
     def _restore_state_dir(self) -> None:
-        """Recreate the state directory after it was deleted.
-
-        If another supervisor has taken it, this one shuts down.
-        """
+        """Recreate the deleted state directory, or shut down if another supervisor has taken it."""
         self._control.close()
         try:
             self._state_dir.acquire()

@@ -17,10 +17,7 @@ import msgspec
 from relet.runtime.clock import SECOND
 
 EXTEND_US = 30 * SECOND
-"""How much more time the supervisor requests from systemd at shutdown, while workers are still finishing jobs.
-
-The request is repeated until they are done.
-"""
+"""How much more time the supervisor keeps requesting from systemd at shutdown, while workers are finishing jobs."""
 EXTEND_INTERVAL_US = 5 * SECOND
 STOP_MARGIN_US = 10 * SECOND
 """How much longer systemd's stop timeout is than the stop timeouts of the supervised programs."""
@@ -130,10 +127,7 @@ class Service(msgspec.Struct, frozen=True):
     user: str = ""
     """The user of a system service. Empty means a user service (`systemctl --user`)."""
     node_unit: str = ""
-    """The name of the systemd unit that runs this host's node of the database cluster, or "" if there is none.
-
-    That unit starts before this service and stops after it.
-    """
+    """The unit of this host's database node, which starts before this service and stops after it. Empty if none."""
     reload_command: Sequence[str] = ()
     """The command for `systemctl reload`. Unlike a signal, it waits, and fails if the new code cannot start."""
     variables: Mapping[str, str] = {}
