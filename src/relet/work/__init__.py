@@ -1,5 +1,4 @@
-"""The worker: `Consumer` claims jobs and writes their outcomes, `Heartbeat` renews the lease, and `Runner` runs the
-jobs.
+"""The worker: `Consumer` claims and settles jobs, `Heartbeat` renews the lease, and `Runner` runs the jobs.
 
 See DESIGN.md in this directory.
 """

@@ -21,10 +21,7 @@ MAX_JOBS_LOGGED = 20
 """If more jobs than this start or end within one interval, they are summarized."""
 
 EVENTS = frozenset(("job.started", "job.succeeded", "job.postponed", "worker.busy", "worker.summary"))
-"""The names of the events that this module logs, which are left out of the metrics.
-
-These events are emitted only at some log levels, so counting them would give wrong numbers.
-"""
+"""The events that this module logs. They are left out of the metrics, because they depend on the log level."""
 
 _LOG = get_logger()
 _SUCCEEDED = State.SUCCEEDED
@@ -92,9 +89,7 @@ class ActivityLog:
                 self._report_end(settle)
 
     def flush(self, *, final: bool = False) -> None:
-        """End the current logging interval if its time is up or `final` is true, and emit its summary if one is
-        pending.
-        """
+        """End the current interval if its time is up or `final` is true, and emit any pending summary."""
         now = self._clock.steady()
         interval = self._interval
         if now - interval.began_at < INTERVAL_US and not final:

@@ -273,10 +273,7 @@ def _placeholder(ctx: Context, data: dict[str, Any]) -> Any:  # noqa: ARG001  on
 
 
 _PROCESS_ONLY_OPTIONS = ("executor", "memory", "cpu")
-"""The task options that need a child process, and that class-based workers therefore cannot use.
-
-A child process cannot recreate the worker instance that runs the job.
-"""
+"""The task options that need a child process, which could not recreate the worker instance that runs the job."""
 
 
 def _options_of(app: App, worker_class: type) -> TaskOptions:
@@ -304,10 +301,7 @@ def _is_code(value: object) -> bool:
 
 
 def _with_templates(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Rewrite the templates in task options, so that `order:{order_id}` becomes `order:{data.order_id}`.
-
-    This is needed because a class-based worker's task receives all job arguments in one parameter, `data`.
-    """
+    """Prefix the fields of the options' templates, because the task receives all job arguments in `data`."""
     rewritten = dict(options)
     for name in ("unique", "fair_by"):
         if isinstance(rewritten.get(name), str):

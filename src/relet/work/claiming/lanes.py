@@ -54,11 +54,7 @@ MAX_QUERY_PAUSE_US = 20 * SECOND
 """The limit of that wait. A query can seem to take minutes, if a job held the GIL or SQLite's write lock meanwhile."""
 
 FORGET_US = 300 * SECOND
-"""How long a queue may stay without ready jobs before the worker stops polling it.
-
-This applies only to queues that the worker discovered in the store. Polling resumes when the store lists the queue as
-having jobs again.
-"""
+"""How long a queue that the worker has discovered may stay empty before it is dropped, until it is listed again."""
 
 REFRESH_INTERVAL_US = 100 * MS
 """How often a worker with more than `MAX_LANES` lanes fetches the lanes that have ready jobs.
@@ -105,11 +101,7 @@ class Lanes:
         self._seen: dict[str, int] = {}
         """The time at which the store last listed each queue as having ready jobs."""
         self._ranks: dict[str, list[int]] = {}
-        """Maps a queue's name to the priorities that the worker polls in it, negated so that the highest sorts first.
-
-        A queue is listed only if it has jobs with a custom priority. Other queues are polled at the four standard
-        priorities.
-        """
+        """The ranks to poll in each queue that has jobs with a custom priority. Other queues are polled at `RANKS`."""
         self._found: Collection[str] = ()
         """The queues that had ready jobs at the last fetch."""
         self._round_robin = WeightedRoundRobin()
@@ -156,10 +148,7 @@ class Lanes:
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if the worker has no reason to think that it is overlooking ready jobs.
-
-        It is False while a fetch of the lanes or a full scan is pending.
-        """
+        """False while a fetch of the lanes or a full scan is pending, so that the worker may be overlooking jobs."""
         return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
 
     def start_over(self) -> None:
@@ -215,11 +204,9 @@ class Lanes:
         self._fetched_at = now
 
     def _update_round_robin(self, found: Collection[str] | None = None) -> None:
-        """Update the queues in the round robin.
+        """Put all known queues into the round robin, or only the `found` ones if they are too many for one query.
 
-        The worker normally polls all queues that it knows. If those are too many for one query, it polls only `found`,
-        the queues that the store has listed as having ready jobs. `found` is None at startup, before there is such a
-        list.
+        `found` is None at startup, before the store has listed the queues that have ready jobs.
         """
         known = self._always | self._seen.keys()
         self._all_fit = len(known) * len(RANKS) + sum(map(len, self._ranks.values())) <= MAX_LANES
@@ -427,11 +414,7 @@ class Lanes:
 
 
 ROUND = 2**40
-"""The scale of the scores that decide which queue a worker serves next.
-
-The queue with the lowest score goes first. Taking jobs from a queue adds `ROUND / weight` to its score, so a queue with
-a higher weight is served again sooner.
-"""
+"""The scale of the positions in `WeightedRoundRobin`."""
 
 Position = tuple[int, int, str]
 
@@ -449,16 +432,9 @@ class WeightedRoundRobin:
     def __init__(self) -> None:
         self._positions: dict[str, Position] = {}
         self._heap: list[Position] = []
-        """A heap of the queues, ordered by which is served next.
-
-        It also holds outdated entries, which are discarded when popped.
-        """
+        """The queues by position. Outdated entries are discarded when they are popped."""
         self._now = 0
-        """The highest position at which any queue has been served so far.
-
-        The queue with the lowest position is served next, and positions only grow. A new queue therefore starts from
-        this value. If it started at 0, it would be the only queue served until it had caught up with the others.
-        """
+        """The highest position served so far. A new queue starts here, because from 0 it would starve the others."""
         self._numbers = count()
 
     def __contains__(self, queue: str) -> bool:
@@ -472,7 +448,6 @@ class WeightedRoundRobin:
 
     @property
     def queues(self) -> KeysView[str]:
-        """The names of the queues from which the worker claims jobs in round-robin order."""
         return self._positions.keys()
 
     def join(self, queue: str, weight: int) -> None:

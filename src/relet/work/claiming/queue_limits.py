@@ -18,16 +18,10 @@ FIRST_RETRY_US = 5 * MS
 """The first delay before claiming again from a full queue. It doubles each time, up to the `poll` setting."""
 
 MAX_NOTIFY_DELAY_US = 64 * MS
-"""The longest time that the worker waits after a new-job notification before it tries a full queue again.
-
-The delay grows while the queue stays full.
-"""
+"""The longest wait between a notification and a retry of a full queue. The wait grows while the queue stays full."""
 
 CONTENDED_RETRY_US = 4 * MS
-"""The longest delay before the worker tries a queue again after losing a lock race with another worker.
-
-To claim from a limited queue, a turn must lock its limit in the store.
-"""
+"""The longest delay before the worker tries a queue again after losing the race for the lock on its limit."""
 
 
 class QueueBlock(NamedTuple):
@@ -98,11 +92,7 @@ class WorkerLimits:
     def handle_claim_result(
         self, lanes: Sequence[Lane], limited: Sequence[LimitedQueue], claims: Sequence[Claim], now: int, wall_now: int
     ) -> Collection[str]:
-        """Update what the worker knows of the limited queues from the reply to a claim.
-
-        Return the queues in which a limit stopped the worker from claiming more. Those queues may still have ready
-        jobs.
-        """
+        """Learn from the reply to a claim. Return the queues in which a limit stopped it, which may have more jobs."""
         if not (limited or self._known):
             return ()
         names = {state.queue for state in limited}
@@ -115,10 +105,7 @@ class WorkerLimits:
         return [state.queue for state in limited if self._update_block(state, state.queue in started, now, wall_now)]
 
     def _update_block(self, limited: LimitedQueue, started: bool, now: int, wall_now: int) -> bool:
-        """Block a queue for a while if it is full, or briefly if the turn did not lock its limit.
-
-        Return True if the queue is now blocked.
-        """
+        """Block a queue if it is full, or briefly if the turn did not lock its limit. Return whether it is blocked."""
         before = self._blocked.pop(limited.queue, None)
         if limited.next_at is not None:
             self.rate_ends[limited.queue] = limited.next_at

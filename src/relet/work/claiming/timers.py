@@ -24,10 +24,7 @@ The interval can be long. After a poll that finds nothing, the store knows that 
 the next job.
 """
 MAX_NOTIFY_DELAY_US = 20 * MS
-"""The longest time that the worker waits between a new-job notification and polling for that job.
-
-The delay grows toward this limit while notifications keep leading to polls that find no job.
-"""
+"""The longest wait between a notification and its poll. The wait grows while such polls keep finding no job."""
 BACKUP_DELAY_US = 50 * MS
 """How long a worker that was notified as a backup leaves the job to the worker that was woken for it."""
 HAND_OVER_US = 50 * MS
@@ -124,10 +121,7 @@ MAX_SETTLE_DELAY_US = 2 * MS
 """The longest time that a settle waits to share a turn with other settles."""
 
 LINGER_US = 20 * MS
-"""How long the settle of a success may wait, in the hope that another job arrives.
-
-One turn can then settle the old job and claim the new one. The delay is measured from the last poll that found a job.
-"""
+"""How long a settle may linger (see `SettleTimer`), measured from the last poll that found a job."""
 
 MIN_STREAM = 2
 MAX_STREAM = 256

@@ -42,10 +42,7 @@ class ProcessState:
     """Saves the state of the process before a job (`begin`), and restores it after the job (`restore`)."""
 
     def __init__(self, loop: Callable[[], AbstractEventLoop]) -> None:
-        """Take a snapshot of the process state.
-
-        `loop` returns the event loop that runs async jobs. It is needed because jobs may set signal handlers on it.
-        """
+        """Take a snapshot. `loop` returns the event loop of async jobs, on which they may set signal handlers."""
         self._loop = loop
         self._items = (
             StateItem(_timers, _stop_timers),  # Timers are restored first, because an alarm may fire at any moment.
@@ -82,10 +79,7 @@ class ProcessState:
         self._modules = 0
 
     def restore(self) -> bool:
-        """Restore the saved state as far as possible.
-
-        Return True if the job left nothing behind, so that another job may run here.
-        """
+        """Restore as much as possible. Return True if nothing is left behind, so that another job may run here."""
         for item, before in zip(self._items, self._before, strict=True):
             if _read_or_none(item.read) != before:
                 try:

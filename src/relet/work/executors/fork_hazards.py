@@ -32,10 +32,7 @@ from relet.work.executors.guard import children
 
 # ── Detecting hazards ─────────────────────────────────────────────────────────────────────────────────────────────────
 SEEDED_LIBRARIES = ("numpy.random", "torch")
-"""Libraries whose random number generators are not reseeded after a fork.
-
-If one is imported before forking, every job would get the same random numbers.
-"""
+"""Libraries that are not reseeded after a fork, so that every job would get the same random numbers."""
 HARMLESS_NATIVE_THREADS = ("jemalloc_bg_thd",)
 """The names of threads that a forked child does not miss. Importing pyarrow starts this one."""
 THREAD_EXIT_POLLS = 50
@@ -126,10 +123,7 @@ def _stateful_file(fd: int) -> str | None:
 
 
 def _unshareable_descriptors() -> set[int]:
-    """Return the open file descriptors that forked processes cannot safely share.
-
-    Only append-only files without buffered data are safe.
-    """
+    """Return the descriptors that forks cannot share. Only append-only files without buffered data are safe."""
     logs = {handler.stream.fileno() for handler in live_instances(FileHandler) if handler.stream}
     buffered = {file.fileno() for file in live_instances(FileIO) if not file.closed} - logs
     append_only = os.O_WRONLY | os.O_APPEND

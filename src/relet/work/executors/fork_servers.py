@@ -42,10 +42,7 @@ RELET_ONLY = ""
 
 
 class ForkServer:
-    """A handle on a fork server, a process that preloads a task's module and forks children to run its jobs.
-
-    A supervising process kills the server and its descendants when the worker exits.
-    """
+    """A handle on a fork server. Its guard kills the server and its descendants when the worker exits."""
 
     def __init__(self, preload: Preload, folder: Path | None, now: int) -> None:
         self.process = spawn(ChildBounds(None, None, solo=False), folder, ENTRY_POINT)
@@ -76,10 +73,7 @@ class ForkServer:
         return self._inherited is not None and self._inherited != _inherited_state()
 
     def fork(self, bounds: ChildBounds) -> ChildProcess | None:
-        """Ask the fork server for a new child process.
-
-        Return None if the server is not ready, or is outdated. Raises OSError if the server has exited.
-        """
+        """Return a new child, or None if the server is outdated or not ready. Raises OSError if it has exited."""
         if self.report is None or self.is_outdated():
             return None
         self._children.append(connect(bounds, self._send_sockets))

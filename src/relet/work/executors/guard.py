@@ -33,10 +33,7 @@ RUN_JOBS = "relet.work.executors.child_main:serve_jobs"
 ROUNDS = 20
 POLL_MS = 50
 TRACKER_WAIT_MS = 1000
-"""How long to wait for the resource trackers of `multiprocessing` to clean up and exit.
-
-They remove the shared memory that killed processes have left behind.
-"""
+"""How long to wait for the resource trackers of `multiprocessing` to remove leaked shared memory and exit."""
 CAN_WAIT = hasattr(os, "pidfd_open") and hasattr(os, "waitid")
 
 
@@ -74,9 +71,7 @@ def survive_sigusr1() -> None:
 
 
 def serve(child_fd: int) -> None:
-    """Run the child process: receive `sys.path`, `sys.argv` and a function name from the worker, and call that
-    function.
-    """
+    """Run the child: receive `sys.path`, `sys.argv` and a function name from the worker, and call that function."""
     hello = json.loads(read_frame(child_fd))
     sys.path[:] = hello["path"]
     sys.argv[:] = hello["argv"]
@@ -145,10 +140,7 @@ def handle_command(child: int, guard_fd: int) -> bool:
 
 
 def kill_group(child: int) -> None:
-    """Kill the child's process group, but only on systems where `/proc` does not list child processes.
-
-    Where `/proc` does list them, `kill_descendants` kills them later.
-    """
+    """Kill the child's process group, but only where `kill_descendants` cannot find its members in `/proc`."""
     if not Path(f"/proc/self/task/{os.getpid()}/children").exists():
         signal_to(-child, signal.SIGKILL)
 

@@ -144,10 +144,7 @@ class Undo:
         return [row for row in rows if row.undo is not None]
 
     def _log_final_children(self, rows: Sequence[StepRow]) -> None:
-        """Warn that undoing this flow does not undo its child flows that have already succeeded.
-
-        One warning is logged for each such child that has steps with `undo=`.
-        """
+        """Warn of each child flow that has steps with `undo=`, but is not undone because it has already succeeded."""
         for row in rows:
             if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
                 self._flow.run.warn_of_mistake(

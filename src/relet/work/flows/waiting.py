@@ -52,9 +52,7 @@ class Waiter(ABC):
         self.engine_error: Exception | None = None
         """An error with which Relet has stopped the flow, if any. It fails the attempt, and the flow cannot catch it."""
         self.awaited: Sequence[StepRow] | None = None
-        """The steps, sleeps, events and child jobs that the suspended flow is waiting for, or None if it was not
-        suspended.
-        """
+        """The steps, sleeps, events and child jobs that the flow waits for, or None if it was not suspended."""
         self.finished = False
         """True once the flow's function has finished, or is being interrupted to suspend or stop the flow."""
         self.unwinding = False
@@ -90,10 +88,7 @@ class Waiter(ABC):
             )
 
     def run_call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        """Return the awaitable for a call such as `flow.step`, whose code is the coroutine `work`.
-
-        By default, this is `work` itself. Async flows override this method to handle concurrent calls.
-        """
+        """Return the awaitable for a call such as `flow.step`. Async flows wrap `work` to handle concurrent calls."""
         return work
 
     def notify(self) -> None:  # noqa: B027  a plain flow is suspended as soon as it waits
@@ -139,9 +134,7 @@ class Waiter(ABC):
         return nullcontext()
 
     def drop_references(self) -> None:  # noqa: B027  a plain flow has nothing to drop
-        """Break reference cycles after the run, so that its objects are freed without waiting for the garbage
-        collector.
-        """
+        """Break reference cycles after the run, so that its objects need not wait for the garbage collector."""
 
     async def has_other_branches(self) -> bool:
         """Return whether the flow has other unfinished asyncio tasks.

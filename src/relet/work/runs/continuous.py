@@ -17,22 +17,19 @@ from relet.work.runs.run import LEASE_LOST, Run
 
 
 class PassObserver(Protocol):
-    """An observer that is notified before and after each iteration of a task that runs in an endless loop."""
+    """An observer that is notified before and after each pass."""
 
     def begin_pass(self, run: Run) -> None:
-        """Start the timeout for the next iteration of a task that runs in an endless loop."""
+        """Start the timeout for the next pass."""
         ...
 
     def end_pass(self, run: Run) -> None:
-        """Record that a task that runs in an endless loop has completed one iteration successfully."""
+        """Record that a pass has succeeded."""
         ...
 
 
 def run_passes(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
-    """Run a `continuous=True` task in this thread: call its function repeatedly until the job ends.
-
-    Returns the job's outcome. An exception from the function propagates.
-    """
+    """Run the passes in this thread, and return the job's outcome. Errors of the task propagate."""
     while (stop_outcome := _begin_pass(run, observer)) is None:
         pass_outcome = _end_pass(run, run.registered.fn(*run.args, **run.kwargs), observer)
         if pass_outcome is not None:
@@ -42,10 +39,7 @@ def run_passes(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
 
 
 async def run_passes_on_loop(run: Run, pace: Pace, observer: PassObserver) -> Outcome:
-    """Call an async task with `continuous=True` again and again until its job ends. Return the job's outcome.
-
-    Errors of the task propagate.
-    """
+    """Like `run_passes`, for an async task."""
     while (stop_outcome := _begin_pass(run, observer)) is None:
         pass_outcome = _end_pass(
             run, await with_awaited_result_async(run.registered.fn)(*run.args, **run.kwargs), observer
@@ -57,7 +51,7 @@ async def run_passes_on_loop(run: Run, pace: Pace, observer: PassObserver) -> Ou
 
 
 def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
-    """Prepare the next iteration of a task that runs in a loop. If the job was asked to stop, return its outcome."""
+    """Prepare the next pass. If the job was asked to stop, return its outcome."""
     if (stop_outcome := run.outcome_if_stopped()) is not None:
         return stop_outcome
     if run.lease_left_us() <= 0:
@@ -67,11 +61,7 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
 
 
 def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
-    """Decide whether a task that runs in an endless loop goes on after its function has returned `value`.
-
-    Return None to call the function again, or the job's outcome to end the loop. The loop ends if the job was asked to
-    stop, or if `value` is a `Verdict` such as `Snooze` or `Reject`.
-    """
+    """Return the job's outcome if it was asked to stop or `value` is a `Verdict`, and otherwise None to go on."""
     if run.stop is not None:
         return run.outcome_if_stopped()
     if isinstance(value, Verdict):

@@ -16,10 +16,7 @@ from relet.store.port.values import JobUpdates
 
 T = TypeVar("T")
 MAX_IDLE = 16
-"""The most idle database connections that are kept open for tasks that use `ctx.transaction()`.
-
-It is enough for a worker that runs the default of 10 jobs at once.
-"""
+"""The most idle connections that are kept open. It is enough for the default of 10 jobs at once."""
 
 
 class EffectConnections:

@@ -21,11 +21,7 @@ from relet.work.system.announcement import announce_forks
 from relet.work.system.fork_safety import DefaultSigtermInForks, DieWithParent, at_fork, flush_output
 
 OUTCOME_METHODS = ("returned", "raised", "outcome_if_stopped", "record_pass", "conclude", "settle")
-"""The methods of `Run` that handle a job's outcome after the task's function has finished.
-
-If a task calls `fork()`, only the original process may finish the job. In the forked process, these methods are
-therefore replaced by a function that exits.
-"""
+"""The methods of `Run` that handle a job's outcome. In a forked process, a function that exits replaces them."""
 
 
 class ForkHandlers:

@@ -66,10 +66,7 @@ class Lifespans:
             self._started.append(lifespan)
 
     def end(self, timeout_s: float | None = None) -> None:
-        """Stop the `app.around_worker` hooks in reverse order.
-
-        A hook that takes longer than `timeout_s` is logged and abandoned.
-        """
+        """Stop the hooks in reverse order. One that takes longer than `timeout_s` is logged and abandoned."""
         while self._started:
             lifespan = self._started.pop()
             try:
@@ -98,10 +95,7 @@ class Lifespan:
         self._wait(self._begun, None)
 
     def end(self, timeout_s: float | None) -> None:
-        """Run the part of an `app.around_worker` hook after its `yield`.
-
-        Raises TimeoutError if that takes longer than `timeout_s`.
-        """
+        """Run the part of the hook after its `yield`. Raises TimeoutError if that takes longer than `timeout_s`."""
         with suppress(RuntimeError):  # The hook's event loop may be closed already.
             self._request_stop()
         self._wait(self._finished, timeout_s)

@@ -12,16 +12,13 @@ from relet.runtime.events import ignore
 
 
 class Pace:
-    """Counts the iterations of a task that a worker calls in an endless loop, and sleeps between them.
-
-    Only the thread that runs the task may sleep. Any thread may call `wake` to end the sleep.
-    """
+    """Counts the calls and sleeps between them. Only the task's thread may sleep, but any thread may call `wake`."""
 
     def __init__(self, idle_us: int) -> None:
         self.completed = 0
         """The number of calls of the task's function that have succeeded."""
         self.reported = 0
-        """For a task that runs in an endless loop, the number of successful iterations reported to the store so far."""
+        """The number of successful calls that have been reported to the store."""
         self._sleep_s = idle_us / SECOND
         self._woken = Event()
         self._wake_loop: Callable[[], object] = ignore
@@ -32,11 +29,11 @@ class Pace:
         self._wake_loop()
 
     def sleep(self) -> None:
-        """Pause between two calls of a task that runs in an endless loop. `wake` ends the pause early."""
+        """Pause between two calls. `wake` ends the pause early."""
         self._woken.wait(self._sleep_s)
 
     async def sleep_on_loop(self) -> None:
-        """Pause asynchronously between two calls of a task that runs in an endless loop. `wake` ends the pause."""
+        """Like `sleep`, for an async task."""
         loop = asyncio.get_running_loop()
         woken = asyncio.Event()
 

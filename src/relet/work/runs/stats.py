@@ -41,10 +41,7 @@ DELAYED = "limit.delayed"
 """The event that a queue has hit its rate limit. It happens very often, so it is counted and not emitted."""
 
 MAX_SINGLE_LOOKUPS = 8
-"""The batch size up to which durations are added to a histogram one by one.
-
-For a larger batch, it is faster to go through the histogram's buckets and count the durations in each.
-"""
+"""Up to this many durations are added to a histogram one by one. For more, going through its buckets is faster."""
 
 
 class WorkerRunStats:
@@ -60,20 +57,14 @@ class WorkerRunStats:
         """The outcome counts, summed over all queues and tasks."""
         self._saved: dict[tuple[str, str], list[int]] = {}
         self._dirty: set[tuple[str, str]] = set()
-        """The (queue, task) pairs whose statistics may have unsaved changes.
-
-        Among thousands of queues, usually only a few do.
-        """
+        """The (queue, task) pairs that may have unsaved changes. Among thousands of queues, usually only a few do."""
         self._events: Counter[str] = Counter()
         self._events_saved: Counter[str] = Counter()
         self._lock = Lock()
 
     # ── counting ──────────────────────────────────────────────────────────────────────────────────────────────────
     def settled(self, settles: Sequence[Settle], answers: Sequence[SettleAnswer], *, written: bool = False) -> None:
-        """Count the finished runs whose outcomes the store has accepted.
-
-        `answers` holds the store's reply for each outcome.
-        """
+        """Count the finished runs whose outcomes the store has accepted."""
         if answers.count(_ACCEPTED) < len(answers):
             settles = [
                 settle for settle, answer in zip(settles, answers, strict=True) if answer in (_ACCEPTED, _REPLAYED)

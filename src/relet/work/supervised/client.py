@@ -22,10 +22,7 @@ from relet.work.system.wakeup import Wake
 
 REPORT_US = SECOND
 FORCE_EXIT_DELAY_US = SECOND
-"""The extra time that a process gets to requeue its unfinished jobs after its shutdown grace period.
-
-This applies when the supervisor has died. After this time, the process is forced to exit.
-"""
+"""After the supervisor has died, a process is forced to exit this long after its grace. It requeues jobs meanwhile."""
 
 
 class Supervised(Protocol):
@@ -58,10 +55,7 @@ class SupervisorClient:
     def __init__(
         self, sock: socket, supervised: Supervised, force_exit: Callable[[], None] = lambda: os._exit(1)
     ) -> None:
-        """Set up a process's connection to its supervisor.
-
-        If the supervisor dies and this process does not shut down in time, `force_exit` is called to end it.
-        """
+        """`force_exit` is called if the supervisor dies and this process does not shut down in time."""
         self._socket = sock
         self._supervised = supervised
         self._force_exit = force_exit
@@ -80,7 +74,6 @@ class SupervisorClient:
         redirect_to_null([self._socket.fileno()])
 
     def start(self) -> None:
-        """Start the reporting thread."""
         self._socket.setblocking(False)
         self._thread.start()
 
@@ -89,10 +82,7 @@ class SupervisorClient:
         self._wake.set()
 
     def close(self) -> None:
-        """Send a final report if the supervisor is still there, and stop the thread.
-
-        Call this just before the process exits.
-        """
+        """Send a final report if the supervisor is still there, and stop the thread. Call this just before exiting."""
         if self._closed:
             return
         self._closed = True

@@ -25,10 +25,7 @@ class Phase(StrEnum):
 
 
 class Report(msgspec.Struct, tag="report", frozen=True):
-    """The status that a process sends to its supervisor at each change and once a second.
-
-    It also serves as a heartbeat.
-    """
+    """The status that a process sends to its supervisor at each change, and once a second as a heartbeat."""
 
     phase: Phase
     session: bytes = b""

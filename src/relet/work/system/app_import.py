@@ -45,10 +45,7 @@ def _needs_django_setup(error: BaseException) -> bool:
 
 
 def _set_up_django() -> bool:
-    """Set up Django if it is needed and possible, and return whether this call did so.
-
-    Errors in the settings propagate.
-    """
+    """Set up Django if it is needed and possible, and return whether this call did so. Errors propagate."""
     try:
         apps = cast("Any", import_module("django.apps")).apps
         settings = cast("Any", import_module("django.conf")).settings

@@ -51,10 +51,7 @@ def redirect_to_null(fds: Iterable[int]) -> None:
 
 
 def flush_output() -> None:
-    """Flush stdout and stderr before the process exits or they are replaced.
-
-    Errors are ignored, because a job may have closed them.
-    """
+    """Flush stdout and stderr. Errors are ignored, because a job may have closed them."""
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):
             stream.flush()
@@ -65,10 +62,7 @@ class DieWithParent:
 
     def __init__(self) -> None:
         self._pipe: tuple[int, int] | None = None
-        """The pipe through which forked children detect that this process has exited.
-
-        Nothing is written to it. Only this process holds the write end, so the pipe closes when this process exits.
-        """
+        """A pipe to which nothing is written. Only this process holds the write end, so its exit closes the pipe."""
 
     def prepare(self) -> None:
         """Create the pipe through which children notice that this process has exited. Call this before forking them."""

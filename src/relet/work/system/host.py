@@ -39,10 +39,7 @@ class StallDetector:
         """
 
     def beat(self) -> int:
-        """Check whether another thread has hogged the GIL since the last call, and save the answer in `gil_was_held`.
-
-        Returns the current monotonic time.
-        """
+        """Update `gil_was_held` for the time since the last call, and return the current monotonic time."""
         now = self._clock.steady()
         used = cpu_us()
         sleeps = thread_sleep_count()

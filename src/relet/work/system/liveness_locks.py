@@ -34,10 +34,7 @@ class LivenessLocks:
     """The lock files in one directory that show which workers on this host are still alive."""
 
     def __init__(self, directory: str, boot: str, emit: Emitter = silent) -> None:
-        """Use `directory`, or the user's default directory if it is empty.
-
-        Raises SettingsError if it cannot be used.
-        """
+        """Use `directory`, or the user's default one if it is empty. Raises SettingsError if it cannot be used."""
         self.boot = boot
         self._path = Path(directory) if directory else locks.default_directory()
         self._held: dict[bytes, int] = {}

@@ -19,10 +19,7 @@ from relet.work.system.app_import import import_app_module
 from relet.work.system.child_hooks import AppSource, LoadedHooks, load_hooks, try_import
 
 IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
-"""True while a child process imports its task's module.
-
-Starting a worker is refused during that time, because every child process would otherwise start one.
-"""
+"""True while a child imports its task's module. No worker may start then, or every child would start one."""
 
 
 def refuse_while_importing() -> None:
@@ -162,9 +159,7 @@ def _task_in(value: Any, name: str) -> AnyTask | None:
 
 
 def _rerun_main(main: MainModule) -> ModuleType:
-    """Run the worker's main module again as `__mp_main__`, as multiprocessing does, so that its
-    `if __name__ == "__main__"` block is skipped.
-    """
+    """Run the worker's main module as `__mp_main__`, as multiprocessing does, to skip its `__main__` block."""
     loaded = sys.modules.get("__mp_main__")
     if loaded is not None:
         return loaded

@@ -14,8 +14,6 @@ _ONE = (1).to_bytes(8, "little")
 
 
 class _EventFd:
-    """A wake-up signal based on Linux's eventfd."""
-
     def __init__(self) -> None:
         self._fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
 
@@ -56,10 +54,7 @@ class _SocketPair:
 
 
 class Wake:
-    """An event that one thread waits for and any thread can set.
-
-    If it is set in advance, the next wait returns at once.
-    """
+    """An event that one thread waits for and any thread can set. If it is set already, a wait returns at once."""
 
     def __init__(self, *, portable: bool = False) -> None:
         self._signal: _EventFd | _SocketPair | None = (
