@@ -18,7 +18,7 @@ _SUFFIX = ".children"
 
 
 class ProcessRecord:
-    """Keeps that file, and runs the watcher process (`orphans.py`), which stops the listed processes in that case."""
+    """Lists the processes in a file, and runs the watcher (`orphans.py`) that stops them if the supervisor dies."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
