@@ -65,9 +65,7 @@ class PayloadError(UsageError):
         super().__init__(message)
         self.path = path
         self.stored = stored
-        """The JSON of the task's rejected result, if the result could be encoded but not read back unchanged. Otherwise
-        None.
-        """
+        """The JSON of a task's result that could be encoded but not read back unchanged. Otherwise None."""
 
 
 class SettingsError(UsageError):
@@ -149,8 +147,7 @@ class Unstorable(StoreError):
 
 
 class SchemaMismatch(StoreError):
-    """The database's schema is too old or too new for this version of Relet. Nothing was written. See `relet migrate
-    status`."""
+    """The database's schema is too old or too new for this version. Nothing was written. See `relet migrate status`."""
 
 
 class TablesMissing(SchemaMismatch):
@@ -172,19 +169,15 @@ class ModuleFailed(ReletError):
 
 
 class StepFailed(ReletError):
-    """Raised inside a flow (a durable workflow) when one of its steps has failed permanently.
+    """Raised inside a flow when one of its steps has failed permanently, and again each time that the flow resumes.
 
     Relet does not keep the exception that made the step fail, but the attribute `kind` holds its class name.
-
-    A workflow's function runs again from the top whenever it resumes, for example after a crash. Relet remembers which
-    of its steps have failed, so such a step raises the same StepFailed each time.
 
     If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
     reverses its finished steps by running their `undo` tasks.
 
-    If the step failed because of a bug, such as a NameError, the exception's attribute `defect` is True. Relet then
-    runs no `undo` tasks. The work that the workflow has already done stays in place, so that you can fix the bug and
-    let it continue.
+    If the step failed because of a bug, such as a NameError, the attribute `defect` is True. Relet then runs no `undo`
+    tasks, so that you can fix the bug and let the flow continue.
     """
 
     def __init__(
@@ -202,12 +195,10 @@ class StepFailed(ReletError):
 class JobFailed(ReletError):
     """The job whose result you were waiting for has failed permanently.
 
-    The attributes `error`, `stack` and `attempts` hold the failed job's last error, its traceback, and the number of
-    failed attempts.
+    The attributes `error`, `stack` and `attempts` hold its last error, its traceback and its count of failed attempts.
 
-    A workflow can run another task as a child job with `flow.run`, which raises `JobFailed` if that job fails
-    permanently. The attribute `defect` is then True if the cause was a bug, such as a NameError. It is also True if the
-    job has `at_most_once` and was interrupted, so that it may have done its work.
+    If `flow.run` raises this for a child job, the attribute `defect` is True if the cause was a bug, such as a
+    NameError. It is also True if the job has `at_most_once` and was interrupted, so that it may have done its work.
     """
 
     def __init__(

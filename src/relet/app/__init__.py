@@ -1,6 +1,4 @@
-"""Relet's Python interface: the `App`, its tasks, calls and job handles, and the administration API (`app.queues` and
-so on). See DESIGN.md in this package.
-"""
+"""Relet's Python interface: the `App`, its tasks, calls and job handles, and the administration API. See DESIGN.md."""
 
 from __future__ import annotations
 

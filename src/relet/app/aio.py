@@ -1,10 +1,7 @@
 """Support for async callers.
 
-Each async method runs its blocking counterpart in a small thread pool, so nothing is implemented twice.
-
-A polling loop, such as waiting for a job to finish, is written once, as a generator that yields how long to sleep
-before the next poll. The function `wait` runs such a generator in the calling thread. The function `await_` runs it on
-the event loop, so that sleeping does not occupy a thread.
+Each async method runs its blocking counterpart in a small thread pool, so nothing is implemented twice. A polling loop
+is likewise written once, as a `Waiting` generator.
 """
 
 from __future__ import annotations
@@ -35,11 +32,7 @@ class Pause(NamedTuple):
 
 
 Waiting = Generator[Pause, Polled, T]
-"""A polling loop written as a generator, so that sync and async code can share it.
-
-The generator yields how long to sleep (a `Pause`), and is then sent the result of the next poll. It returns when the
-wait is over, for example when a job has finished.
-"""
+"""A polling loop that yields how long to sleep, receives the next poll's result, and returns when the wait is over."""
 
 THREADS = 4
 
@@ -112,10 +105,7 @@ def _tolerate_outages(poll: Callable[[], Polled]) -> Callable[[], Polled]:
 
 
 def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
-    """Call `poll()` repeatedly, blocking this thread, until the generator `waiting` returns a result.
-
-    The generator controls the loop. It yields how long to sleep before each poll, and receives what `poll()` returned.
-    """
+    """Drive the polling loop `waiting` with the results of `poll()`, blocking this thread."""
     poll = _tolerate_outages(poll)
     with closing(waiting):
         try:
@@ -132,11 +122,7 @@ def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
 
 
 async def await_(waiting: Waiting[Polled, T], poll: Callable[[], Polled], threads: Threads) -> T:
-    """Call `poll` repeatedly in a thread, without blocking the event loop.
-
-    The generator `waiting` controls the polling. It yields how long to sleep before each poll, receives each poll's
-    result, and returns the final result.
-    """
+    """Drive the polling loop `waiting` on the event loop. Only `poll()` occupies a thread, and sleeping does not."""
     import asyncio
 
     poll = _tolerate_outages(poll)

@@ -91,8 +91,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop". SQLAlchemy's
-        `URL` object works too.
+        """Pass the database's URL as `url`, such as "postgresql://host/shop". SQLAlchemy's `URL` object works too.
 
         Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
         `relet.toml`. The default is "sqlite:///relet.db".
@@ -143,9 +142,8 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         - `on_success`: a call to run when all jobs have succeeded.
         - `on_failure`: a call to run as soon as one job fails permanently or is cancelled.
 
-        Each of the callbacks `on_complete`, `on_success` and `on_failure` is enqueued as a job of its own, at most
-        once. A callback that can no longer apply is cancelled. For example, `on_failure` is cancelled when all jobs
-        have succeeded.
+        Each callback is enqueued as a job of its own, at most once. A callback that can no longer apply is cancelled,
+        as `on_failure` is when all jobs have succeeded.
         """
         from relet.app.batch import Batch
 
@@ -245,35 +243,25 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         return self.breakers[checked_name]
 
     def budget(self, name: str, amount: str, **given: Unpack[BudgetOptions]) -> Budget:
-        """Declare a spending limit per hour, day, week or month (UTC): `app.budget("claude", "20 USD/day",
-        queue="ai")`.
+        """Declare a spending limit per hour, day, week or month (UTC): `app.budget("llm", "20 USD/day", queue="ai")`.
 
         A budget adds up the costs that jobs report, for example with `ctx.cost`. A budget in USD counts only costs in
-        USD. To count only part of the spending, pass a `queue`, a `task`, a `tenant`, or a `model` such as "claude*".
+        USD. When the whole amount is spent, Relet stops jobs until the period ends. Running jobs continue.
 
-        When 80% of the amount is spent, Relet emits the event `budget.warned`. To be warned earlier or later, set the
-        option `warn` to another fraction than 0.8.
-
-        When the jobs have spent the whole amount, Relet pauses the queue that you passed as `queue`. A daily budget
-        pauses it until the day ends, for example. Running jobs continue.
-
-        To choose which queues a spent budget pauses, list their names in the option `closes`. Only those are then
-        paused. If they should refuse new jobs instead of pausing, pass `on_exceeded="reject"`.
-
-        Instead of pausing a whole queue when the money is spent, you can pause only the tasks that share a rate or
-        concurrency limit. Suppose that all tasks that call a language model use a `Limit` named "claude". With
-        `limit="claude"`, none of their jobs starts once the budget is used up.
-
-        To let each customer spend the full amount separately, pass `per="tenant"`. Relet takes a job's customer, or
-        tenant, from its tag `tenant` or the task option `fair_by`. When one customer has spent the amount, only that
-        customer's jobs stop. Relet stops them through a `Limit` that applies to each customer separately, so you must
-        also pass the name of such a `Limit` as `limit`.
+        - `queue`, `task`, `tenant`, `model`: count only this part of the spending. A model may be given as "claude*".
+        - `warn`: the fraction of the amount at which Relet emits the event `budget.warned`, 0.8 by default.
+        - `closes`: the names of the queues that a spent budget pauses. The default is `queue`.
+        - `on_exceeded`: with "reject", those queues refuse new jobs instead of pausing.
+        - `limit`: the name of a `Limit`. A spent budget stops the tasks that share it, so no queue needs to pause.
+        - `per`: with "tenant", each customer may spend the full amount, and only that customer's jobs then stop. A
+          job's tenant comes from its tag `tenant` or the task option `fair_by`. You must also pass `limit`, and that
+          `Limit` must apply to each customer separately.
 
         Each worker saves the budget from your code in the database when it starts. If you have changed the budget at
-        run time, with `app.budgets["claude"].set(…)` or `relet budgets set`, your change stays in force.
+        run time, with `app.budgets["llm"].set(…)` or `relet budgets set`, your change stays in force.
 
-        Raises UsageError for an invalid name, amount or option. A budget must also say which jobs to stop when the
-        amount is spent. Name their queue in `queue` or `closes`, or name the `Limit` that they share in `limit`.
+        Raises UsageError for an invalid name, amount or option, or if none of `queue`, `closes` and `limit` says which
+        jobs to stop.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
@@ -426,9 +414,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         return run_operation(self, health.show)
 
     def uptime(self, objective: float = OBJECTIVE) -> list[QueueUptime]:
-        """Return each queue's uptime over the last day, week and month.
-
-        A queue's uptime is the fraction of the time in which it had a worker that could run its jobs.
+        """Return the fraction of the last day, week and month in which each queue had a worker that could run its jobs.
 
         `objective` is the uptime that you aim for, as a percentage such as 99.9. For each period, the result shows how
         much more downtime the queue may have before it misses that target.
@@ -473,16 +459,14 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
     @overload
     def on_dead(self, task: H) -> H: ...
     def on_dead(self, task: Any = None) -> Any:
-        """Register a function to call when a job (of `task`, or of any task) fails permanently and becomes a dead
-        letter.
+        """Register a function to call when a job of `task`, or of any task, fails permanently.
 
-        Your function is called after the failure has been saved, with a `DeadJob` record that describes the job and its
-        error. It runs in a background thread of the worker that last ran the job. If it raises an exception, the
-        exception is logged.
+        Your function is called with a `DeadJob` record after the failure has been saved. It runs in a background thread
+        of the worker that last ran the job. If it raises an exception, the exception is logged.
 
         Your function is never called twice for one dead letter, but it may not be called at all. The call is lost if
-        the worker is killed just after the job has failed, or if the job failed because its worker died. It is also lost
-        if the dead letter is deleted or retried first. If you must see every failed job, poll `app.dead.list()`.
+        the worker is killed just after the job has failed, or if the job failed because its worker died. It is also
+        lost if the dead letter is deleted or retried first. To see every failed job, poll `app.dead.list()`.
         """
         if type(task) in (list, tuple, set):
             message = "a hook for a list of tasks is never called. Write @app.on_dead(task) once for each task."
@@ -569,9 +553,7 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         ).asgi
 
     def inline(self, *, errors: Literal["report", "raise", "ignore"] | None = None) -> AbstractContextManager[Harness]:
-        """For tests: within a `with app.inline():` block, each job runs to completion as soon as it is enqueued. See
-        `relet.testing.inline`.
-        """
+        """For tests: in the `with` block, each job runs as soon as it is enqueued. See `relet.testing.inline`."""
         from relet.testing import inline
 
         return inline(self, errors=errors)

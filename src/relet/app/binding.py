@@ -134,11 +134,7 @@ class AppTransaction:
         return type(self)(self._app, self._binding, self._after_commit)
 
     def __call__(self, func: F) -> F:
-        """Decorate `func` so that each call runs in a transaction.
-
-        Calling an `async def` function runs none of its code. For such a function, the transaction is therefore opened
-        when the coroutine is awaited.
-        """
+        """Make each call of `func` run in a transaction. An `async def` function opens it when it is awaited."""
 
         @wraps(func)
         def call_in_transaction(*args: Any, **kwargs: Any) -> Any:
@@ -181,8 +177,7 @@ class AppTransaction:
         await end_in_own_thread(lambda: self._end(error))
 
     def _begin(self, thread: int) -> StoreTransaction:
-        """Begin the transaction on a separate connection. If a transaction is already open, begin a savepoint in it
-        instead.
+        """Begin the transaction on a separate connection, or a savepoint if a transaction is already open.
 
         `thread` is the id of the thread that will commit or roll back.
         """

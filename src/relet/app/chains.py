@@ -86,8 +86,7 @@ def chain(*calls: Step) -> Chain:
 
 
 def group(*steps: Step | Iterable[Step]) -> Group:
-    """Run calls and chains in parallel: `group(fetch.call(page) for page in pages)`. Pass them one by one, or as
-    iterables.
+    """Run calls and chains in parallel, given one by one or as iterables: `group(fetch.call(page) for page in pages)`.
 
     A group inside a chain works like Celery's chord: the next call in the chain waits for every member of the group. If
     you write that call as `task.partial(…)`, it gets a list of the members' results. Nested groups are flattened, so
@@ -105,12 +104,9 @@ def _as_iterable(step: Any) -> Iterable[Any]:
 def _link(
     step: Step, parents: tuple[Call[Any], ...], results: CallResults | None
 ) -> tuple[tuple[Call[Any], ...], CallResults | None]:
-    """Make one step of a chain wait for the previous step.
+    """Make one step of a chain wait for `parents`, and return the `parents` and `results` for the next step.
 
-    - `parents`: the task calls that must finish before this step starts.
-    - `results`: the task calls whose return values become this step's first argument, if it is a `task.partial(…)`.
-
-    Returns the `parents` and `results` to use for the next step.
+    `results` are the calls whose return values become this step's first argument, if it is a `task.partial(…)`.
     """
     if isinstance(step, Call):
         # Skip dependencies that the step already has, as it may if it belongs to a nested chain.

@@ -1,7 +1,4 @@
-"""The parts of `App` that hold its settings, its store connection and its clock, and that replace them during tests.
-
-Settings are not read and the store is not opened until they are needed.
-"""
+"""The parts of `App` that hold its settings, its store connection and its clock, and that replace them during tests."""
 
 from __future__ import annotations
 
@@ -45,16 +42,10 @@ if TYPE_CHECKING:
 
 
 class ConnectionMixin:
-    """The part of `App` that holds its settings and its store.
-
-    Each process opens the store separately, at first use.
-    """
+    """The part of `App` that holds its settings and its store. Each process reads and opens them at first use."""
 
     _real_clock: Clock
-    """The real system clock, used for timeouts such as that of `job.result(timeout)`.
-
-    These timeouts pass in real time even if a test gives the app a manual clock.
-    """
+    """The clock for timeouts such as that of `job.result`, which pass in real time even under a test's manual clock."""
 
     def __init__(
         self, url: str | UrlObject | None, settings: Settings | None, clock: Clock | None, ids: Ids | None
@@ -118,9 +109,7 @@ class ConnectionMixin:
         return Settings.load(code={"url": self._url})
 
     def _create_shared_store(self) -> SharedStore:
-        """Create the store connection that all threads share. It refers to the app weakly, so the app can be
-        garbage-collected.
-        """
+        """Create the connection that all threads share. It refers to the app weakly, so the app can be collected."""
         # A weak reference to the app is enough, because only the app itself uses this connection.
         weak_app = weakref.proxy(self)
 
@@ -155,12 +144,9 @@ class ConnectionMixin:
         )
 
     def cluster_health(self) -> ClusterHealth:
-        """Report the health of a replicated database.
+        """Report the health of a replicated database. This works even if no node responds.
 
-        The result says which database nodes respond, which of them is the leader (the primary), and how many more nodes
-        can fail without stopping the work.
-
-        This works even if no node responds.
+        The result says which nodes respond, which one is the leader, and how many more can fail without stopping work.
         """
         from relet.operations.cluster import health_at
 
@@ -237,10 +223,7 @@ class StoreOverrideMixin(ConnectionMixin):
         """The running workers that keep the app on its store, even if one of their tasks runs tests."""
         self._override_lock = ProcessLock()
         self._memory_store_stack = ExitStack()
-        """Keeps the in-memory test database open until the tests have finished.
-
-        The app falls back to that database if a test uses the app without configuring one.
-        """
+        """Keeps the in-memory test database open until the tests have finished."""
 
     @property
     def _uses_override_store(self) -> bool:
@@ -292,10 +275,7 @@ class StoreOverrideMixin(ConnectionMixin):
         return lambda: self._store_pins.discard(worker)
 
     def _switch_to_test_store(self) -> None:
-        """Switch to an in-memory database if the running test has not chosen a database for its jobs.
-
-        This keeps the test's jobs out of the program's real database.
-        """
+        """Switch to an in-memory database if the running test has chosen none, to keep its jobs out of the real one."""
         with self._override_lock.here():
             settings = self.settings
             folder = self._folder or working_folder()
@@ -363,8 +343,7 @@ class StoreOverrideMixin(ConnectionMixin):
     def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None:
         """In a test, delete these new jobs if the Django transaction in which they were enqueued is rolled back.
 
-        This imitates production, where jobs are rows written in Django's transaction and so disappear with a rollback.
-        A test keeps its jobs in a separate database, which the rollback does not reach. `answers` lists the jobs.
+        This imitates production. A test keeps its jobs in a separate database, which the rollback does not reach.
         """
         if (connection := self._django_transaction_in_test()) is not None:
             when_rolled_back(connection, self._undo_of(answers))

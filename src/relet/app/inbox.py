@@ -39,11 +39,10 @@ from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
-"""The argument name under which a job's malformed arguments are kept, as `{"unreadable_args": raw_text}`.
+"""The argument name under which an `args` column that is not a JSON object is kept: `{"unreadable_args": raw_text}`.
 
-This happens if a program enqueues a job with a SQL INSERT, and the `args` column is not a JSON object. The job then
-fails permanently. A retry also fails, because no task accepts this argument. That is safer than silently running the
-task with default arguments.
+The job fails permanently. A retry also fails, because no task accepts this argument. That is safer than silently
+running the task with default arguments.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
@@ -99,10 +98,7 @@ class InboxJobs:
         return InboxRejection(self._build_dead_job(row), f"invalid inbox row: {problem}", details)
 
     def _build_dead_job(self, row: InboxRow) -> NewJob:
-        """Build the job that is stored as a dead letter when a program enqueues an invalid row with plain SQL.
-
-        The job keeps as much of the row's data as possible, so that an operator can correct and retry it.
-        """
+        """Build the dead letter for an invalid row. It keeps as much data as possible, for an operator to correct."""
         task = self._tasks[row.task]
         job_id = self._ids.job()
         try:

@@ -1,7 +1,4 @@
-"""Helpful errors for method and option names from Celery, RQ, Dramatiq, Huey and arq.
-
-The names do not work, but each error shows the Relet equivalent.
-"""
+"""Errors that show the Relet equivalent of a method or option name from Celery, RQ, Dramatiq, Huey or arq."""
 
 from __future__ import annotations
 
@@ -100,8 +97,7 @@ _OPTION_ADVICE = (
 
 
 def advice_for_option(name: str, known: Container[str]) -> str | None:
-    """Return advice for a user who passed another job queue's option, such as Celery's `countdown`. None if there is
-    none.
+    """Return advice on another job queue's option, such as Celery's `countdown`, or None.
 
     `known` holds the Relet options that the called function accepts.
     """
@@ -148,10 +144,9 @@ class _Missing:
 
 
 class AdviceBase:
-    """A base class that helps users who call a method from another job queue, such as Celery.
+    """A base class that makes the methods of other job queues raise an AttributeError with a hint.
 
-    The call raises an AttributeError that says what to use in Relet. A subclass passes `table`, which maps each method
-    name to that hint. Type checkers, `hasattr` and `dir` do not see these methods.
+    A subclass passes `table`, which has the hint for each name. Type checkers, `hasattr` and `dir` do not see them.
     """
 
     __slots__ = ()
@@ -179,18 +174,13 @@ class AppAdvice(AdviceBase, table=_APP_ADVICE):
 
 
 class ChainAdvice(AdviceBase, table=_CHAIN_ADVICE):
-    """Helps users coming from Celery: a call such as `chain(...).delay()` raises an error that says what to use
-    instead.
-    """
+    """Makes a call such as Celery's `chain(...).delay()` raise an error that shows the Relet way."""
 
     __slots__ = ()
 
 
 class JobAdvice(AdviceBase, table=_JOB_ADVICE):
-    """A mixin for users who come from other job queues.
-
-    Using a method such as Celery's `get` on a job raises an error that names Relet's equivalent.
-    """
+    """Makes the job methods of other job queues, such as Celery's `get`, raise an error that shows the Relet way."""
 
     __slots__ = ()
 

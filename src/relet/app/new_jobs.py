@@ -28,9 +28,7 @@ _ADVICE_FOR_CHAINS = "A chain or group counts as many calls. Write batch.add_man
 
 
 def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]:
-    """Build one job for each task call, in order. If a call is invalid, the error starts with its index, as in "call
-    17:".
-    """
+    """Build one job for each call, in order. The error for an invalid call starts with its index, as in "call 17:"."""
     jobs: list[NewJob] = []
     add = jobs.append
     try:
@@ -83,8 +81,7 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
 def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, NewJob]) -> NewJob:
     """Return a copy of `job` whose first argument will be the result of `source`, the previous step of its chain.
 
-    `source` is one task call or a group of calls. The copy's dependencies are sorted so that the jobs of `source` come
-    first.
+    The copy's dependencies are sorted so that the jobs of `source` come first.
     """
     positions: dict[bytes, int] = {}
     job_by_key: dict[tuple[str, str, str], bytes] = {}
@@ -129,9 +126,7 @@ def _raise_with_call_position(error: UsageError, position: int) -> NoReturn:
 
 
 def add_call_position(error: UniqueConflict, jobs: Sequence[NewJob]) -> UniqueConflict:
-    """Add the index of the offending call to a UniqueConflict error, as in "call 17:", if several jobs were enqueued
-    together.
-    """
+    """Add the index of the offending call to the error, if several jobs were enqueued together."""
     conflicting = (n for n, job in enumerate(jobs) if job.options.unique == error.key and job.on_conflict == "raise")
     position = next(conflicting, None)
     if position is None or len(jobs) == 1:
@@ -166,10 +161,9 @@ def build_job_by_name(
 
 
 def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, triggers: Sequence[After]) -> list[NewJob]:
-    """Add the jobs to a batch, and make its callback jobs wait for the batch. Returns updated copies of the jobs.
+    """Return copies of the jobs in which the members belong to the batch, and the callbacks wait for it.
 
-    `jobs` lists the batch's members first and its callbacks last. `triggers` says when each callback runs, for example
-    when all members have succeeded.
+    `jobs` lists the members first and the callbacks last. `triggers` says when each callback runs.
     """
     member_count = len(jobs) - len(triggers)
     name = batch.id.hex()

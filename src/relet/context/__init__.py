@@ -15,9 +15,7 @@ __all__ = ["Context", "current"]
 
 
 def __getattr__(name: str) -> Any:
-    """Import `Context` and `current` on first use, so that importing one module of this package does not load the
-    others.
-    """
+    """Import `Context` and `current` at first use, so that importing one module here does not load the others."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module("relet.context.context"), name)

@@ -64,18 +64,12 @@ _LIST_PRICES = Integration(
 
 @cache
 def _library() -> ModuleType | None:
-    """Import the optional genai-prices package on first use, because it is slow to load.
-
-    Return None if it is missing or unusable.
-    """
+    """Import genai-prices at first use, because it is slow to load. Return None if it is missing or unusable."""
     return import_module("genai_prices") if find_spec("genai_prices") and _LIST_PRICES.fits() else None
 
 
 def list_price(model: str, provider: str, tokens: Tokens, now: int) -> Priced | None:
-    """Return the cost of a model call according to the optional genai-prices package.
-
-    Return None if the package is not installed or does not know the model.
-    """
+    """Return the cost according to genai-prices, or None if that is not installed or does not know the model."""
     library = _library()
     if library is None:
         return None

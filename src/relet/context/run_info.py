@@ -20,10 +20,7 @@ from relet.rules.limits.limits import LimitRequest
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """The details of a periodic task's current run: when it was due, and what started it, such as a manual trigger.
-
-    The task reads this object as `ctx.fire`.
-    """
+    """The type of `ctx.fire`: when a periodic task's current run was due, and what started it."""
 
     at: datetime
     """The time in UTC for which the job was scheduled, unaffected by jitter, delays and retries.
@@ -84,14 +81,11 @@ class ParentResult:
     def __init__(self, parent_id: UUID, task: str | None, outcome: str, decode: Callable[[], Any] | None) -> None:
         self.id = parent_id
         self.task = task
-        """The task name of the job that the running job depends on. None if that parent is a batch, or has been
-        deleted.
-        """
+        """The parent's task name. None if the parent is a batch, or has been deleted."""
         self.outcome = outcome
-        """How the job or batch that the running job depends on has ended.
+        """How the parent has ended, or "gone" if it was deleted.
 
-        For a job, this is "succeeded", "dead" or "cancelled". For a batch, it is "succeeded" or "failed". It is "gone"
-        if the job or batch was deleted.
+        For a job, this is "succeeded", "dead" or "cancelled". For a batch, it is "succeeded" or "failed".
         """
         self._decode = decode
 
@@ -102,10 +96,7 @@ class ParentResult:
 
     @property
     def result(self) -> Any:
-        """The decoded return value of the parent's function.
-
-        Raises NotFound if the parent did not succeed or is a batch.
-        """
+        """The parent's decoded return value. Raises NotFound if the parent did not succeed or is a batch."""
         if self._decode is None:
             raise NotFound(
                 f"{self!r} has no result, because this parent job did not succeed or is a batch. Check .succeeded "

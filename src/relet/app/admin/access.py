@@ -64,9 +64,7 @@ class EncryptionKeys(AdminNamespace):
         return run_operation(self._app, keys.ls).keys
 
     def rotate(self, *, force: bool = False, by: str = "") -> KeyReport:
-        """Re-encrypt all job data with the current key, which is the first one in the setting `keys`.
-
-        Workers can keep running in the meantime.
+        """Re-encrypt all job data with the current key, the first one in the setting `keys`. Workers can keep running.
 
         Raises Refused if no keys are configured. The call is also refused if a running worker does not have the current
         key, because that worker could not read the re-encrypted data. Pass `force=True` to rotate anyway.
@@ -76,9 +74,8 @@ class EncryptionKeys(AdminNamespace):
     def hash(self, value: object) -> str:
         """Return the hash that Relet stores in place of a sensitive value, such as an e-mail address.
 
-        Suppose that a task has the option `order="mail:{email:hash}"`, so that the jobs for one e-mail address run in
-        order. Relet stores those jobs under a key that contains a hash instead of the address. `app.lines` looks up
-        ordered jobs by their key, so you need the same hash to find them: `app.lines[f"mail:{app.keys.hash(email)}"]`.
+        Use it to find jobs by a hashed key. For a task with `order="mail:{email:hash}"`, for example, write
+        `app.lines[f"mail:{app.keys.hash(email)}"]`.
 
         Raises UsageError if the setting `hash_key` is not set.
         """

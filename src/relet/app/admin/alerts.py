@@ -14,10 +14,9 @@ from relet.rules.monitoring.alerts import ChannelKind, Severity
 
 
 class Alerts(AdminNamespace):
-    """Use `app.alerts` to set up where Relet sends its alerts: to Slack or Teams, by e-mail, or to PagerDuty.
+    """Use `app.alerts` to set up the channels to which Relet sends its alerts: Slack, Teams, e-mail or PagerDuty.
 
-    Each destination for alerts is called a channel. A channel gets one message when a problem begins, and another when
-    the problem ends.
+    A channel gets one message when a problem begins, and another when the problem ends.
     """
 
     def add(

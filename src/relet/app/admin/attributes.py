@@ -29,9 +29,7 @@ if TYPE_CHECKING:
 
 
 class _LazyAttribute:
-    """A descriptor that imports a class from a module of this package at first use, and creates one instance of it per
-    app.
-    """
+    """A descriptor that imports a class of this package at first use, and creates one instance of it per app."""
 
     def __init__(self, module: str, class_name: str) -> None:
         self._module = module

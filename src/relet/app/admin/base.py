@@ -33,10 +33,7 @@ class AdminNamespace:
 
 
 class Handle:
-    """The base class of handles to one named object, such as `app.queues["mail"]`.
-
-    Creating a handle does not read the store.
-    """
+    """The base class of handles such as `app.queues["mail"]`. Creating one does not read the store."""
 
     _noun: ClassVar[str]
 
@@ -49,10 +46,7 @@ class Handle:
 
 
 class Handles(AdminNamespace, Generic[H]):
-    """A collection of named objects, such as `app.queues`.
-
-    Iterate over it, or index it by name, to get their handles.
-    """
+    """A collection such as `app.queues`. Iterate over it, or index it by name, to get handles."""
 
     _handle: type[H]
 

@@ -133,17 +133,12 @@ class Circuit:
         self._calls.refresh()
 
     def reset(self, *, by: str = "") -> None:
-        """Close the breaker, and also forget how often and why it has opened. Raises NotFound if the breaker does not
-        exist.
-        """
+        """Close the breaker, and forget how often and why it has opened. Raises NotFound if it does not exist."""
         self._run_operation(breakers.reset, by)
         self._calls.refresh()
 
     def _run_operation(self, operation: Operation[BreakerStatus], by: str = "", **given: Any) -> BreakerStatus:
-        """Apply a command such as "open" or "close" to this circuit breaker, and return its status.
-
-        This process counts successful and failed calls in memory. Those counts are saved before the command runs.
-        """
+        """Save this process's buffered outcomes, apply a command such as "open", and return the breaker's status."""
         self._calls.flush()
         return run_operation(self._app, operation, by, name=self.name, **given)
 
@@ -167,10 +162,7 @@ class Breakers:
         return Circuit(self._app, task_breaker(name.name) if isinstance(name, Task) else name, self._get_breaker_calls)
 
     def _get_breaker_calls(self, name: str) -> BreakerCalls:
-        """Return the object that caches a circuit breaker's state in this process.
-
-        There is one per breaker and store URL.
-        """
+        """Return the breaker's state in this process. There is one object per breaker and store URL."""
         url = self._app.settings.url
         return self._calls.get((url, name)) or self._calls.setdefault(
             (url, name), BreakerCalls(self._app, name, self._get_writer(url))
@@ -187,11 +179,9 @@ class Breakers:
         return run_operation(self._app, breakers.ls).breakers
 
     def flush(self) -> None:
-        """Wait until the successes and failures that this process has recorded for circuit breakers are in the
-        database.
+        """Wait until the outcomes of this process's `with app.breaker(…)` blocks are in the database.
 
-        Relet saves the outcome of each `with app.breaker(…)` block in the background, usually within milliseconds. Call
-        `flush` if you need the outcomes to be in the database before you continue.
+        Relet saves them in the background, usually within milliseconds.
         """
         for calls in self._calls.copy().values():
             calls.flush()
@@ -207,15 +197,10 @@ REFRESH_US = SECOND
 """How long a circuit breaker's state is cached before it is read from the store again."""
 
 MAX_UNREPORTED = 1_000
-"""While the store is down, a circuit breaker buffers the successes and failures of calls. This is the maximum number of
-entries in that buffer.
-"""
+"""The maximum number of entries that a breaker buffers while the store is down."""
 
 WRITER_TIMEOUT_S = 2.0
-"""How many seconds a caller waits for the circuit breakers' background thread.
-
-That thread saves the successes and failures of calls, and requests permission for trial calls.
-"""
+"""How many seconds a caller waits for the `BackgroundWriter`."""
 
 LINGER_S = 0.2
 """The seconds for which the background thread waits for more work before it exits."""
@@ -291,10 +276,7 @@ class BreakerCalls:
         self._row: BreakerRow | None = None
         self._status = BreakerFacts()
         self._clock_offset: int | None = None
-        """The offset to add to the local monotonic clock to get the store's time.
-
-        None until the store has been read.
-        """
+        """The offset from the local monotonic clock to the store's time. None until the store has been read."""
         self._refreshed_at = FAR_PAST
         self._unreported: list[int] = []
         self._in_flight: list[values.BreakerReport] = []
@@ -304,17 +286,11 @@ class BreakerCalls:
     # ── before and after a call ───────────────────────────────────────────────────────────────────────────────────
     @property
     def can_enter_without_store(self) -> bool:
-        """Whether a call may pass the circuit breaker without a database query, because the breaker was recently seen
-        closed.
-        """
+        """Whether a call may pass without a database query, because the breaker was recently seen closed."""
         return self._is_cache_fresh() and self._status.opened_at is None
 
     def enter(self) -> bytes | None:
-        """Let a call pass through the circuit breaker, or raise BreakerOpen.
-
-        A half-open breaker allows trial calls (probes), which test whether the service has recovered. Returns a token
-        that identifies the call if it is such a trial, and otherwise None.
-        """
+        """Let a call pass, or raise BreakerOpen. Return a token if the call is a probe, and otherwise None."""
         if not self._is_cache_fresh():
             self.refresh()
         with self._lock.here():
@@ -327,11 +303,7 @@ class BreakerCalls:
         return token
 
     def record_outcome(self, token: bytes | None, error: BaseException | None) -> None:
-        """Record whether a call through the circuit breaker succeeded.
-
-        `error` is the call's exception, or None if it succeeded. `token` is the value that `enter` returned for this
-        call, which is None unless the call was a trial of a half-open breaker.
-        """
+        """Record how a call has ended. `token` comes from `enter`, and `error` is None after a success."""
         passed = error is None
         if error is not None and not self._is_failure(error):
             if token is not None:
@@ -394,9 +366,7 @@ class BreakerCalls:
                 self._send_unreported()
 
     def flush(self) -> None:
-        """Wait until the buffered call outcomes have been written to the store, or until writing them fails or times
-        out.
-        """
+        """Wait until the buffered outcomes have been written to the store, or until that fails or times out."""
         with suppress(StoreError, FutureTimeout):
             # Wait twice, because outcomes that arrive during the current write are only saved by the next write.
             for _ in range(2):
@@ -404,10 +374,7 @@ class BreakerCalls:
                     self._writer.submit(_do_nothing).result(WRITER_TIMEOUT_S)
 
     def _request_probe(self) -> bytes | None:
-        """Request permission from the store to make a probe, which is a trial call through a half-open breaker.
-
-        Returns a token that identifies the probe, or None if no probe is allowed now.
-        """
+        """Ask the store for permission to make a probe. Return its token, or None if no probe is allowed now."""
         token = self._app.ids.session()
         for_us = self._rule.rule.cool_us
         request = self._writer.submit(lambda store: (*store.request_probe(self._name, token, for_us), store.now()))
@@ -419,19 +386,12 @@ class BreakerCalls:
         return token if granted else None
 
     def _send_unreported(self) -> None:
-        """Pass the buffered successes and failures of calls to the background thread, which saves them.
-
-        If an earlier write is still in progress, they stay in the buffer for now. The caller must hold this object's
-        lock.
-        """
+        """Send the buffered outcomes, unless an earlier write is still in progress. The caller must hold the lock."""
         if not self._in_flight:
             self._send(tuple(self._unreported))
 
     def _send(self, outcomes: tuple[int, ...], verdicts: tuple[values.ProbeOutcome, ...] = ()) -> None:
-        """Hand this circuit breaker's successes and failures to the background thread, which saves them to the store.
-
-        The caller must hold this object's lock.
-        """
+        """Hand outcomes to the background thread, which saves them. The caller must hold the lock."""
         report = values.BreakerReport(self._name, outcomes, verdicts, self._error)
         self._unreported = self._unreported if verdicts else []
         self._in_flight.append(report)
@@ -455,10 +415,7 @@ class BreakerCalls:
                 self._send_unreported()
 
     def _update_cache(self, row: BreakerRow | None, now: int) -> None:
-        """Replace the circuit breaker's cached state with the database row `row`.
-
-        The row does not yet include this process's unsaved successes and failures, so those are applied on top.
-        """
+        """Replace the cached state with `row`, and apply this process's unsaved outcomes on top."""
         with self._lock.here():
             self._clock_offset = now - self._app.clock.steady()
             if row is None or (self._row is not None and self._row.revision > row.revision):
@@ -476,10 +433,7 @@ class BreakerCalls:
         return clock.now() if self._clock_offset is None else clock.steady() + self._clock_offset
 
     def _open_error(self) -> BreakerOpen:
-        """Build the BreakerOpen error.
-
-        Its delay has jitter, so that jobs that were refused together do not all retry together.
-        """
+        """Build the error. Its delay has jitter, so that jobs that were refused together do not retry together."""
         status = self._status
         now = self._now()
         wait = wait_us(self._rule.rule, status, now)

@@ -24,15 +24,10 @@ class Budget(Handle):
     _noun = "Budget"
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
-        """Set how much jobs may spend under this budget, as in `budget.set("30 USD/day")`. If no budget with this name
-        exists yet, the call creates it.
+        """Change or create this budget for all workers, as in `budget.set("30 USD/day")`.
 
-        A budget adds up the costs that jobs report, for example with `ctx.cost`. Your change applies to all workers,
-        and overrides the budget's declaration in code. `budget.set` takes the same options as `app.budget`. An option
-        that you omit keeps its current value.
-
-        Suppose that jobs have stopped because they have spent the 20 USD that the budget allows for the day. If you
-        raise the amount to 30 USD, they can start again, until that is used up too.
+        The change overrides the budget's declaration in code. The options are those of `app.budget`, and one that you
+        omit keeps its current value. If you raise the amount of a budget that is used up, its jobs can start again.
 
         Raises UsageError for an invalid amount or option.
         """
@@ -42,12 +37,9 @@ class Budget(Handle):
         run_operation(self._app, budgets.change, by, name=self.name, amount=amount, **given)
 
     def forget(self, *, by: str = "") -> bool:
-        """Delete this spending limit. If it was used up, the jobs that it was holding back can start.
+        """Delete this budget, so that the jobs that it holds back can start. Returns False if there was no such budget.
 
-        A budget that your code declares with `app.budget` does not stay deleted: the next worker that starts creates it
-        again.
-
-        Returns False if there was no such budget.
+        If your code declares the budget with `app.budget`, the next worker that starts creates it again.
         """
         try:
             return bool(run_and_count(self._app, budgets.forget, by, name=self.name))
@@ -57,12 +49,10 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        With `per="tenant"`, each customer has a budget of their own, and their jobs wait once it is used up. Pass a
-        customer's tenant name as `key` to let that customer overspend. Without `key`, no customer's budget is lifted.
+        With `per="tenant"`, pass a tenant's name as `key` to let that tenant overspend. Without `key`, no tenant's
+        budget is lifted.
 
-        Returns False if the budget was not blocking any queue or `Limit`.
-
-        Raises NotFound if the budget does not exist.
+        Returns False if the budget was not blocking any queue or `Limit`. Raises NotFound if it does not exist.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 
@@ -71,11 +61,9 @@ class Budget(Handle):
         return run_operation(self._app, budgets.show, name=self.name, limit=1).budget
 
     def status(self, key: str = "") -> BudgetUse:
-        """Return the budget's spending in the current period.
+        """Return the budget's spending in the current period. Raises NotFound if the budget does not exist.
 
         If the budget has `per="tenant"`, pass a tenant's name as `key` to get that tenant's spending.
-
-        Raises NotFound if the budget does not exist.
         """
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 
@@ -92,10 +80,7 @@ class Budget(Handle):
 
 
 class Budgets(Handles[Budget]):
-    """Use `app.budgets` to inspect and change the spending limits that `app.budget` declares.
-
-    Iterate over the budgets, or get one by name: `app.budgets["claude"]`.
-    """
+    """Use `app.budgets` to iterate over the spending limits, or to get one by name: `app.budgets["claude"]`."""
 
     _handle = Budget
 

@@ -1,6 +1,4 @@
-"""Administration of many jobs at once: bulk actions (`app.bulk`), per-customer pauses and throttles (`app.customers`),
-and the dashboard's saved views (`app.views`).
-"""
+"""Administration of many jobs at once: `app.bulk`, `app.customers`, and the saved searches of `app.views`."""
 
 from __future__ import annotations
 
@@ -79,22 +77,16 @@ class BulkActions(AdminNamespace):
     def jobs(
         self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
     ) -> list[BulkJob]:
-        """List the jobs of a bulk action, one page at a time. By default, these are the jobs that it has changed.
+        """List the jobs of a bulk action, one page at a time. Raises NotFound if the action does not exist.
 
-        A bulk action changes many jobs, for example by cancelling them. Pass `outcome="pending"` to list the jobs that
-        it has not reached yet, "done" for those that it has changed, or "skipped" for those that it left alone.
-
-        After you have undone a bulk action, `outcome="undone"` lists the jobs that were restored. To list the jobs that
-        could not be restored, and so remain changed, pass "kept".
-
-        Raises NotFound if the bulk action does not exist.
+        `outcome` selects the jobs that the action has changed ("done", the default), has not reached yet ("pending")
+        or has left alone ("skipped"). After an undo, "undone" selects the jobs that were restored, and "kept" those
+        that could not be restored.
         """
         return run_operation(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
 
     def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Stop a bulk action that is still running.
-
-        A bulk action changes its jobs in chunks. It finishes the current chunk, and leaves the remaining jobs alone.
+        """Stop a running bulk action. It finishes its current chunk of jobs, and leaves the remaining jobs alone.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action is not running.
         """
@@ -103,8 +95,7 @@ class BulkActions(AdminNamespace):
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Reverse the changes that a bulk action has made.
 
-        If the action cancelled jobs, they are enqueued again as new copies. If it deleted jobs, those that were flows
-        (durable workflows) cannot be restored.
+        Cancelled jobs are enqueued again as new copies. Deleted flows cannot be restored.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """
@@ -118,8 +109,7 @@ class BulkActions(AdminNamespace):
 class Customers(AdminNamespace):
     """Use `app.customers` to inspect, pause or throttle all jobs that belong to one customer.
 
-    Relet needs to know which customer a job belongs to. In each method, the parameter `field` says where in the job to
-    find the customer's id:
+    In each method, the parameter `field` says where in the job to find the customer's id:
 
     - "tenant": the job's tenant, which the task option `fair_by` sets.
     - "customer": the tenant if the job has one, or else an argument such as `customer_id`.

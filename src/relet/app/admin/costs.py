@@ -1,8 +1,7 @@
-"""`app.costs`: sum the usage and costs that jobs have reported. This is the Python interface to
-`relet.operations.costs`.
+"""`app.costs`, the Python interface to `relet.operations.costs`.
 
-    app.costs.sum(by=["task", "day"], since="30d")
-    app.costs.total(since="24h")["USD"]
+app.costs.sum(by=["task", "day"], since="30d")
+app.costs.total(since="24h")["USD"]
 """
 
 from __future__ import annotations
@@ -42,11 +41,9 @@ class Costs(AdminNamespace):
         - `until`: the end of the period. The default is now.
         - `task`, `queue`, `model`, `tenant`: count only the costs that match these values.
 
-        Relet stores costs only as totals per hour (kept for 35 days) and per day (kept for 400 days). It therefore
-        widens your period to whole hours or whole days. For example, 10:20 to 11:40 becomes 10:00 to 12:00.
-
-        `since` and `until` are rounded to whole hours if you group by "hour", or if `since` is at most two days ago. In
-        all other cases, they are rounded to whole days in UTC.
+        Relet stores only totals per hour (kept for 35 days) and per day (kept for 400 days). It widens your period to
+        whole hours if you group by "hour", or if `since` is at most two days ago. For example, 10:20 to 11:40 becomes
+        10:00 to 12:00. In all other cases, it widens the period to whole days in UTC.
 
         Returns at most 10,000 rows, sorted by time and name. Raises UsageError for an invalid argument.
         """

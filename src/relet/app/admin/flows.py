@@ -47,10 +47,7 @@ class Flows:
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
-        """Return the status of a flow (a durable workflow) and all its steps.
-
-        A workflow's step can name a task that reverses it, as in `undo=refund`. If Relet has run such tasks, for
-        example after a cancellation, the returned record lists them too.
+        """Return the status of a flow and all its steps, including any `undo` tasks that have run.
 
         Raises NotFound if the job does not exist.
         """
@@ -62,10 +59,8 @@ class Flows:
         `step` says which sleep or wait to end. Pass its label as `app.flows.show` lists it. For example, the label of
         `flow.sleep("1d", key="reminder")` is "sleep[reminder]".
 
-        You can skip only a `flow.sleep` or `flow.wait_for` in which the workflow is still waiting. Skipping a
-        `flow.wait_for` makes it time out, so it must have a timeout. Anything else raises Refused.
-
-        Raises NotFound if the workflow does not exist, or has no step with this label.
+        Raises Refused unless the flow still waits in that step, and the step is a sleep or a wait with a timeout.
+        Raises NotFound if the flow does not exist, or has no step with this label.
         """
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
 
@@ -82,12 +77,11 @@ class Flows:
         return run_operation(self._app, flows.extend, by, until=until, task=getattr(task, "name", task)).done
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
-        """Send an event, such as a manual approval, to the workflows that wait for it, and record it in the audit log.
+        """Send an event, such as a manual approval, to the flows that wait for it, and record it in the audit log.
 
         Returns the number of waiting `flow.wait_for` calls that received the event.
 
-        `app.flows.emit` delivers an event to workflows in the same way as `app.emit`, but never as part of your
-        database transaction. For example, an event that you send inside Django's `atomic()` stays sent even if you roll
-        back. The same holds for a transaction that you have passed to `app.bind`.
+        Unlike `app.emit`, this never joins your database transaction. An event that you send inside Django's `atomic()`
+        or `app.bind` stays sent even if you roll back.
         """
         return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

@@ -1,7 +1,4 @@
-"""`app.limits`: inspect and change the limits that tasks share.
-
-This is the Python interface to `relet.operations.limits`.
-"""
+"""`app.limits`, the Python interface to `relet.operations.limits`, which manages the limits that tasks share."""
 
 from __future__ import annotations
 
@@ -29,8 +26,7 @@ class SharedLimit(Handle):
 
         If you omit `concurrency` or `rate`, it keeps its current value. Pass None to remove it.
 
-        Lowering a limit does not affect jobs that have already passed it and only wait for a free worker. Suppose that
-        ten such jobs are in the queue when you lower `concurrency` from 10 to 2. All ten still start.
+        Jobs that have already passed the limit, and only wait for a free worker, still start after you lower it.
 
         Raises UsageError for an invalid name or value, or if you pass neither value.
         """
@@ -46,8 +42,7 @@ class SharedLimit(Handle):
     def forget(self, *, by: str = "") -> bool:
         """Remove this rate or concurrency limit. If your code declares it, it comes back when the next worker starts.
 
-        Returns False if the limit had neither a concurrency nor a rate set. Raises NotFound if the limit does not
-        exist.
+        Returns False if the limit had neither a concurrency nor a rate. Raises NotFound if it does not exist.
         """
         return bool(run_and_count(self._app, limits.forget, by, name=self.name))
 
@@ -56,8 +51,7 @@ class SharedLimit(Handle):
     ) -> None:
         """Pause the jobs that use this shared limit, for example while the API that they call is down.
 
-        The pause does not affect jobs that the limit has already allowed to run. Running jobs continue, and jobs that
-        only wait for a free worker still start.
+        Running jobs continue. Jobs that have already passed the limit, and only wait for a free worker, still start.
 
         - `key`: pause only the jobs with this key. For a limit with `per="{customer_id}"`, the key is a customer id. By
           default, all of the limit's jobs are paused.
@@ -79,21 +73,15 @@ class SharedLimit(Handle):
         return bool(run_and_count(self._app, limits.resume, by, name=self.name, key=key))
 
     def status(self) -> LimitInfo:
-        """Return the settings of this concurrency or rate limit, and how busy it is right now.
+        """Return the limit's settings and load. Raises NotFound if the limit does not exist.
 
         The result counts the jobs that the limit is holding back. It also counts those that have passed the limit, and
         are now running or waiting for a free worker.
-
-        Raises NotFound if the limit does not exist.
         """
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
-        """Show the usage of a limit that applies separately to each key, such as each customer.
-
-        If a `Limit` has `per="{customer_id}"`, it applies to each customer separately, and each customer id is a key.
-        `limit.keys` then returns one record for each customer, which says how much of the limit that customer's jobs
-        are using. The records are sorted by customer id, and come one page at a time.
+        """Return a page of the limit's usage for each value of `per`, such as a customer id, sorted by that key.
 
         For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """
@@ -101,10 +89,7 @@ class SharedLimit(Handle):
 
 
 class SharedLimits(Handles[SharedLimit]):
-    """Use `app.limits` to inspect and change the rate and concurrency limits that tasks declare with `Limit`.
-
-    Iterate over the limits, or get one by name: `app.limits["stripe"]`.
-    """
+    """Use `app.limits` to iterate over the tasks' shared limits, or to get one by name: `app.limits["stripe"]`."""
 
     _handle = SharedLimit
 

@@ -1,8 +1,4 @@
-"""`app.lines`: inspect and unblock groups of jobs that must run one at a time, in order.
-
-Such a group is called a line. It consists of the unfinished jobs for which the task option `order` gives the same key.
-This is the Python interface to `relet.operations.lines`.
-"""
+"""`app.lines`, the Python interface to `relet.operations.lines`, which unblocks jobs that must run in order."""
 
 from __future__ import annotations
 
@@ -21,12 +17,9 @@ class OrderLine:
     A line consists of the jobs to which the task option `order` has given the same key, such as "account:7". When all
     of them have finished, the line no longer exists, and its methods raise NotFound.
 
-    The jobs in a line run one at a time, so a first job that fails or is stuck holds up the others. Call `retry` to run
-    it again, `skip` to give up on it, or `release` to let the others pass it.
-
-    By the time you call `retry`, `skip` or `release`, another job may have moved to the front of the line. To avoid
-    acting on the wrong job, pass the id of the job that you mean as `head`. The method then raises Refused if another
-    job is first.
+    A first job that fails or is stuck holds up the others. Call `retry` to run it again, `skip` to give up on it, or
+    `release` to let the others pass it. Another job may have moved to the front by then, so pass the id of the job that
+    you mean as `head`. The method then raises Refused if another job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -34,39 +27,33 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """For this line of jobs that run one at a time, return the first job and how many jobs wait behind it."""
+        """Return the first job of this line, and how many jobs wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
-        """Return the jobs that wait for their turn in this line, in the order in which they will run, one at a time.
-        The job at the front of the line is not included.
-        """
+        """Return the jobs that wait behind the first job of this line, in the order in which they will run."""
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, dependents: bool = False, by: str = "") -> Change:
-        """Retry the job at the front of this line now, for example after you have fixed its error. The jobs in a line
-        run one at a time, so those behind it keep waiting until it has finished.
+        """Retry the first job of this line now. The jobs behind it keep waiting until it has finished.
 
-        `line.retry` raises Refused if the job at the front of the line has nothing to retry. That job must have failed
-        permanently, or be scheduled for a later time. `dependents` works as in `app.dead.retry`.
+        Raises Refused unless that job has failed permanently, or is scheduled for a later time. `dependents` works as
+        in `app.dead.retry`.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head, dependents=dependents)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Give up on the job at the front of this line, so that the job behind it can run.
+        """Give up on the first job of this line, so that the job behind it can run.
 
-        The jobs in a line run one at a time, so the first job holds up the others. If the first job has failed
-        permanently, `skip` marks the failure as resolved, and does not run the job again. An unfinished first job is
-        cancelled instead, and must stop before the next job starts.
+        If the first job has failed permanently, it is marked as resolved and does not run again. An unfinished first
+        job is cancelled instead, and must stop before the next job starts.
         """
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Let the other jobs in this line overtake the job at the front, instead of waiting for it to finish.
+        """Let the other jobs in this line overtake the first job, instead of waiting for it to finish.
 
-        The jobs in a line run one at a time, so a first job that is stuck holds up all the others. `release` lets the
-        others run, but unlike `line.skip`, it does not cancel or change the stuck job. That job may therefore still
-        run, at the same time as the others or after them.
+        Unlike `skip`, this does not change that job. It may still run, at the same time as the others or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 
@@ -86,8 +73,7 @@ class OrderLines(AdminNamespace):
         return OrderLine(self._app, key)
 
     def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
-        """Return a page of lines. A line is a group of unfinished jobs that run one at a time, because the task option
-        `order` gives them the same order key.
+        """Return a page of lines, which are the groups of unfinished jobs that have the same `order` key.
 
         - `blocked`: if True, return only lines that are stuck because their first job has failed permanently.
         - `after`: to get the next page, pass the last order key of the previous page.

@@ -73,46 +73,37 @@ class Queue(Handle):
         run_operation(self._app, queues.limit, by, name=self.name, **parts)
 
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
-        """Remove the queue's concurrency and rate limits, including those that are declared in code.
+        """Remove the queue's concurrency and rate limits, including those that `app.queue(…)` declares in code.
 
-        If your code declares limits with `app.queue(…)`, Relet remembers that you have removed them, so they stay
-        removed even after the workers restart. Pass `forget=True` if Relet should not remember the removal. The limits
-        in your code then apply again as soon as the next worker starts.
+        They stay removed after the workers restart. With `forget=True`, the limits in your code apply again as soon as
+        the next worker starts.
 
         The queue keeps its `max_wait`, which `forget=True` resets to the value in your code.
         """
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
     def share(self, tenant: str, weight: int, *, by: str = "") -> None:
-        """Make workers start more jobs of one tenant, such as a customer, than of the others in this queue. By default,
-        the tenants take equal turns.
+        """Make workers start more jobs of one tenant, such as a customer, than of the others in this queue.
 
         - `tenant`: the tenant, as the task option `fair_by` names it. "" stands for the jobs without a tenant.
         - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
           job of a tenant of weight 1.
 
-        A tenant's new `weight` affects only jobs that become ready to run after this call. It overrides any weight that
-        your code gives the same tenant with `app.queue(shares=…)`.
+        The weight overrides one from `app.queue(shares=…)`, and affects only jobs that become ready after this call.
 
         Raises UsageError for an invalid value.
         """
         run_operation(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
 
     def unshare(self, tenant: str, *, by: str = "") -> bool:
-        """Undo `queue.share`, so that a tenant (such as a customer) gets the default share of the queue, a weight of 1.
+        """Undo `queue.share`, so that the tenant has the default weight of 1. Returns False if it had no weight set.
 
-        `queue.unshare` does not permanently remove a weight that your code sets, as in
-        `app.queue("mail", shares={"acme": 3})`. The next worker that starts gives "acme" the weight 3 again.
-
-        Returns False if the tenant had no weight set.
+        If your code sets a weight with `app.queue(shares=…)`, the next worker that starts sets it again.
         """
         return bool(run_and_count(self._app, queues.unshare, by, name=self.name, tenant=tenant))
 
     def shares(self) -> list[ShareInfo]:
-        """List the tenants (such as customers) that share this queue, and how many jobs each has ready to run.
-
-        The tenant with the most ready jobs comes first.
-        """
+        """List the tenants that share this queue with their numbers of ready jobs, the largest number first."""
         return run_operation(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:
@@ -138,8 +129,5 @@ class Queues(Handles[Queue]):
         return Queue(self._app, queue_name(name))
 
     def list(self) -> list[QueueInfo]:
-        """List the queues, sorted by name.
-
-        A queue is listed if it has jobs, is paused, is closed to new jobs (drained), or has a limit.
-        """
+        """List the queues that have jobs, are paused, are closed to new jobs or have a limit, sorted by name."""
         return run_operation(self._app, queues.ls).queues

@@ -134,18 +134,14 @@ class RoutineHandle(Handle):
         return bool(run_and_count(self._app, self._operations.enable, by, name=self.name))
 
     def disable(self, reason: str = "", *, by: str = "") -> None:
-        """Disable the periodic task until you call `enable`. It then starts neither on schedule nor by a manual
-        trigger.
+        """Disable the periodic task until you call `enable`. Running jobs continue.
 
-        Running jobs continue.
+        The task then starts neither on schedule nor by a manual trigger.
         """
         run_operation(self._app, self._operations.disable, by, name=self.name, reason=reason)
 
     def pause(self, reason: str = "", *, by: str = "") -> None:
-        """Pause the periodic task's scheduled runs until `resume`.
-
-        Manual triggers still work, and running jobs continue.
-        """
+        """Pause the scheduled runs until `resume`. Manual triggers still work, and running jobs continue."""
         run_operation(self._app, self._operations.pause, by, name=self.name, reason=reason)
         self._app._option_warnings.check_reason(f"{self.kind} {self.name}", "pause", reason, "Call resume() to end it")
 
@@ -191,10 +187,7 @@ class RoutineHandle(Handle):
 
 
 class Routines(Handles[RoutineHandle]):
-    """Use `app.routines` to manage the periodic tasks that your code declares with `@app.routine`.
-
-    Get one by name with `app.routines["name"]`.
-    """
+    """Use `app.routines` to manage the periodic tasks of `@app.routine`. Get one with `app.routines["name"]`."""
 
     _handle = RoutineHandle
 
@@ -228,10 +221,7 @@ class ScheduleHandle(RoutineHandle):
     def __init__(self, app: AdminApp, name: str, changed: bool | None = None) -> None:
         super().__init__(app, name)
         self.changed = changed
-        """On the result of `app.schedules.upsert`, whether that call created the schedule or changed it.
-
-        False means that an identical schedule already existed.
-        """
+        """On the result of `app.schedules.upsert`, True unless an identical schedule already existed."""
 
     def status(self) -> ScheduleStatus:
         """Return the schedule's definition and current state."""
@@ -262,10 +252,7 @@ def _write_definition(call: Invocation, given: _DefinitionInput) -> ScheduleStat
 
 
 _PUT = replace(schedules.put, run=_write_definition)
-"""The operation that saves a schedule from a complete definition.
-
-It is a copy of the API's `schedules.put`, without the part that builds the definition from a task name and options.
-"""
+"""A copy of the operation `schedules.put` that takes a complete definition, instead of a task name and options."""
 
 
 class Schedules(Handles[ScheduleHandle]):

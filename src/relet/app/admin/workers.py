@@ -1,7 +1,4 @@
-"""`app.workers` lists and controls workers, and `app.leases` lists running jobs.
-
-Both are the Python interface to `relet.operations.workers`.
-"""
+"""`app.workers` and `app.leases`, the Python interface to `relet.operations.workers`."""
 
 from __future__ import annotations
 
@@ -24,8 +21,7 @@ class Workers(AdminNamespace):
     def list(self, *, ended_within: Duration = 0) -> list[WorkerInfo]:
         """List the workers, including those that have stopped sending heartbeats.
 
-        Workers that have exited are left out by default. To include those that exited in the last hour, for example,
-        pass `ended_within="1h"`.
+        Workers that have exited are left out, unless they did so within the duration `ended_within`, such as "1h".
         """
         return run_operation(self._app, workers.ls, ended_within=ended_within).workers
 
@@ -47,10 +43,7 @@ class Workers(AdminNamespace):
 
         The worker waits for its jobs without a limit, until a signal starts its `grace` or you call `stop`.
 
-        If several workers have the name that you pass, all of them are asked to shut down. The call returns the ids of
-        those workers.
-
-        Raises NotFound if there is no such worker.
+        All workers with that name are asked, and the call returns their ids. Raises NotFound if there is none.
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 
@@ -61,12 +54,10 @@ class Workers(AdminNamespace):
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
         """Make a spare (standby) worker the active one, as in a manual failover.
 
-        Workers with the same value for the setting `seat` form a failover group. One of them is active and runs jobs,
-        while the others stand by. When you promote a standby worker, the previously active one finishes its running
-        jobs, and takes no new ones.
+        Workers with the same value for the setting `seat` form a failover group, in which only one runs jobs. The
+        previously active worker finishes its running jobs, and takes no new ones.
 
-        Raises NotFound if there is no such worker, and Refused if it is not standing by to take over from an active
-        one.
+        Raises NotFound if there is no such worker, and Refused if it is not standing by for an active one.
         """
         return run_operation(self._app, workers.promote, by, worker=worker).sessions[0]
 

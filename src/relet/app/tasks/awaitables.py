@@ -2,6 +2,8 @@
 
 For example, an `async def` function under a synchronous decorator looks like an ordinary function, so the worker calls
 it in a thread. The call returns a coroutine, which is then awaited on the worker's event loop for async tasks.
+
+If the result is a generator, the wrappers and `await_result` raise Reject, which fails the job without a retry.
 """
 
 from __future__ import annotations
@@ -23,10 +25,7 @@ if TYPE_CHECKING:
 Awaiter = Callable[[Coroutine[Any, Any, Any]], Any]
 
 PLAIN_RESULT_TYPES = frozenset((type(None), str, int, float, bool, dict, list))
-"""The most common result types.
-
-A value of one of these cannot be an awaitable or a generator, so it needs no further check.
-"""
+"""The most common result types. They cannot be awaitables or generators, so they need no further check."""
 
 _AWAITER: ContextVar[Awaiter] = ContextVar("relet_wait")
 
@@ -55,11 +54,7 @@ def is_async(fn: Callable[..., Any]) -> bool:
 
 
 def with_awaited_result(fn: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a synchronous task function. If the function returns an awaitable, the wrapper awaits it and returns the
-    value.
-
-    If the result is a generator, the wrapper raises Reject, which fails the job without a retry.
-    """
+    """Wrap a synchronous task function, so that an awaitable that it returns is awaited."""
 
     @functools.wraps(fn)
     def call(*args: Any, **kwargs: Any) -> Any:
@@ -70,10 +65,7 @@ def with_awaited_result(fn: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def with_awaited_result_async(fn: Callable[..., Awaitable[Any]]) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Wrap an async task function. If its result is another awaitable, the wrapper awaits that too.
-
-    If the result is a generator, the wrapper raises Reject, which fails the job without a retry.
-    """
+    """Wrap an async task function. If its result is another awaitable, the wrapper awaits that too."""
 
     async def call(*args: Any, **kwargs: Any) -> Any:
         value = await fn(*args, **kwargs)
@@ -83,10 +75,7 @@ def with_awaited_result_async(fn: Callable[..., Awaitable[Any]]) -> Callable[...
 
 
 async def await_result(value: Any) -> Any:
-    """Await `value` repeatedly until the result is not awaitable, and return that result.
-
-    If the result is a generator, this raises Reject, which fails the job without a retry.
-    """
+    """Await `value` repeatedly until the result is not awaitable, and return that result."""
     while inspect.isawaitable(value):
         value = await value
     return _reject_generator(value)

@@ -38,9 +38,7 @@ R = TypeVar("R")
 
 HookKind = Literal["run", "enqueue", "worker"]
 StepHook = Callable[[Context, StepRow], AbstractContextManager[object]]
-"""A hook that wraps one attempt of a flow step. It takes the step's context and database row, and returns a context
-manager.
-"""
+"""A hook that wraps one attempt of a flow step. It takes the step's context and row, and returns a context manager."""
 
 _ARGUMENTS: Mapping[HookKind, str] = {
     "run": "it is called with only the Context of the run",
@@ -121,19 +119,13 @@ class Hook:
         return not self.tasks or task_name in self.tasks
 
     def begin(self, argument: object = None) -> Any:
-        """Call the hook, which is a generator function, and return the generator.
-
-        A hook that takes a parameter receives `argument`, which defaults to the running job's `Context`.
-        """
+        """Return the hook's generator. A hook with a parameter gets `argument`, or else the running job's `Context`."""
         if not self._takes_argument:
             return self._fn()
         return self._fn(current() if argument is None else argument)
 
     def applies_to(self, task: HookedTask) -> bool:
-        """Return whether the hook applies to this task.
-
-        Raises DefinitionError if an async hook would wrap a sync task.
-        """
+        """Return whether the hook wraps this task. Raises DefinitionError if an async hook would wrap a sync task."""
         if not self.is_for(task.name):
             return False
         if self.is_async and not task.is_async:
@@ -182,10 +174,7 @@ class Around:
         self.on_error: Callable[..., None] | None = None
         """In a test, `TaskErrors.add`. It receives the exceptions of steps and hooks, which need not fail a job."""
         self.tracing: Tracing | None = None
-        """The app's tracer, which traces each job run and each request to the HTTP API.
-
-        It traces enqueues too, through a hook that `set_tracing` registers.
-        """
+        """The tracer of runs and HTTP requests. It traces enqueues through a hook that `set_tracing` registers."""
         self.app_module = ""
         """The module from which a command has loaded the app and its hooks, or "" in a program of the user's own."""
 
@@ -329,10 +318,7 @@ def _yielded_twice_error(hook: Hook) -> UsageError:
 
 
 def mockable(stand_in: Callable[P, R], mocking: Callable[[], bool], real: Callable[P, R]) -> Callable[P, R]:
-    """Return a function that calls `stand_in` while `mocking()` is true, and otherwise `real`.
-
-    This is checked at each call.
-    """
+    """Return a function that checks `mocking()` at each call, and calls `stand_in` if it is true, or else `real`."""
     if inspect.iscoroutinefunction(real):
 
         @wraps(real)
@@ -364,17 +350,11 @@ class OutgoingJob(NamedTuple):
     task: str
     queue: str
     created: bool
-    """Whether this enqueue created a new job.
-
-    It is False before the hook's `yield`, when nothing is written yet. It stays False if the job duplicates an existing
-    one.
-    """
+    """Whether this enqueue created a new job. It is False before the hook's `yield`, and stays so for a duplicate."""
 
 
 class Enqueue:
-    """The object that your `app.around_enqueue` hook receives each time jobs are enqueued. It lets that hook see which
-    jobs are being enqueued, and attach headers, such as a request id, to them.
-    """
+    """The argument of an `app.around_enqueue` hook, through which it sees the jobs and attaches headers to them."""
 
     __slots__ = ("_created", "_jobs", "headers", "trace")
 
@@ -382,22 +362,16 @@ class Enqueue:
         self._jobs = jobs
         self._created = created
         self.headers: dict[str, str] = {}
-        """A dictionary of strings that is stored with each job, and that the task can read as `ctx.headers`.
-
-        An `app.around_enqueue` hook is a generator, and Relet writes the jobs when it reaches its `yield`. Set the
-        headers before that point.
-        """
+        """Strings that are stored with each job, for the task to read as `ctx.headers`. Set them before the `yield`."""
         self.trace: dict[str, str] = {}
         """A dictionary for a tracing library to fill with its trace context. The task reads it as JSON in `ctx.trace`.
         """
 
     @property
     def jobs(self) -> list[OutgoingJob]:
-        """The jobs that are being enqueued, in order, for an `app.around_enqueue` hook to inspect.
+        """The jobs that are being enqueued, in order, each with the attributes `id`, `task`, `queue` and `created`.
 
-        Each entry of `enqueue.jobs` has the attributes `id`, `task`, `queue` and `created`. A hook is a generator
-        function that you write, and Relet saves the jobs at its `yield`. Read `created` after the `yield`: it is True
-        for a new job, and False for one that duplicated an existing job.
+        Read `created` after the hook's `yield`. It is True for a new job, and False for a duplicate.
         """
         return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
 

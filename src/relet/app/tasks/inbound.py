@@ -58,9 +58,7 @@ class Received(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class InboundHook:
-    """An endpoint for incoming webhooks: the task that handles its events, and the keys that verify their
-    signatures.
-    """
+    """An endpoint for incoming webhooks: the task that handles its events, and the keys that verify them."""
 
     name: str
     task: Task[[Received], Any]

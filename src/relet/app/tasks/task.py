@@ -86,9 +86,7 @@ class Call(Generic[R_co]):
         self.args = args
         self.kwargs = kwargs
         self.parents: tuple[Call[Any] | bytes, ...] = ()
-        """The dependencies of this call: other calls in the same `enqueue_many`, and the ids of existing jobs and
-        batches.
-        """
+        """The dependencies: other calls in the same `enqueue_many`, and the ids of existing jobs and batches."""
 
     def after(self, *parents: Call[Any] | Parent) -> Self:
         """Make this call's job wait until other jobs have ended, and return this call.
@@ -120,9 +118,7 @@ class PartialCall(Call[R_co]):
     def __init__(self, task: Task[..., R_co], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         super().__init__(task, args, kwargs)
         self.input: CallResults | None = None
-        """The chain's previous step, whose result becomes this call's first argument. None if there is no previous
-        step.
-        """
+        """The chain's previous step, whose result becomes the first argument. None if there is no previous step."""
 
 
 class Producer(Protocol):
@@ -166,10 +162,7 @@ class Producer(Protocol):
         ...
 
     def _hash_key(self) -> str:
-        """Return the secret with which sensitive task arguments are hashed (the setting `hash_key`).
-
-        For example, the option `unique="{email:hash}"` deduplicates jobs by a hash of their `email` argument.
-        """
+        """Return the setting `hash_key`, the secret for template fields such as `{email:hash}`."""
         ...
 
     def _parent_results(self, job_id: bytes) -> list[ParentResult]:
@@ -230,17 +223,14 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
 
     @property
     def _prices(self) -> Prices:
-        """The app's token prices of language models, from which `ctx.llm` computes a job's cost."""
         return self.app.prices
 
     @property
     def _hooks(self) -> Around:
-        """The hooks of the task's app."""
         return self.app._hooks
 
     @property
     def _tracing(self) -> Tracing | None:
-        """The tracer of the task's app, if it has one."""
         return self.app._hooks.tracing
 
     @property
@@ -260,8 +250,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Bundle the task with these arguments as a `Call`, without enqueuing it, like a Celery signature.
 
-        The returned `Call` describes a job that does not exist yet. Pass it to `app.enqueue_many`, add it to a batch or
-        a chain, or run it as a step of a workflow with `flow.step`.
+        Pass the result to `app.enqueue_many`, add it to a batch or a chain, or run it in a flow with `flow.step`.
         """
         return Call(self, *snapshot(self._codec, args, kwargs))
 
@@ -275,14 +264,13 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return PartialCall(self, *snapshot(self._codec, args, kwargs, is_partial=True))
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-        """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
-        crash.
+        """Store a job that calls the task with these arguments, and return its `Job`.
+
+        Once it is committed, the job survives any crash.
 
         Raises PayloadError if an argument does not match its type hint, and StoreError if the database fails. Raises
-        Refused if an operator has closed (drained) the queue, so that it accepts no new jobs.
-
-        A task with the option `unique` allows only one unfinished job for each key. If you have also set
-        `on_conflict="raise"`, enqueuing a duplicate raises UniqueConflict.
+        Refused if an operator has closed (drained) the queue. With the options `unique` and `on_conflict="raise"`, it
+        raises UniqueConflict if an unfinished job has the same key.
         """
         return self.app._enqueue_call(Call(self, args, kwargs))
 
@@ -311,8 +299,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return task
 
     def run_now(self, *args: P.args, **kwargs: P.kwargs) -> Trial[R]:
-        """For unit tests: run the function immediately, and return its result with the progress, logs and usage that it
-        reported.
+        """For unit tests: run the function now, and return its result with its reported progress, logs and usage.
 
         The arguments are encoded to JSON and decoded again, as for a real job. The function's exceptions propagate.
         Nothing is stored or retried.
@@ -321,10 +308,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return self.app._run_now(Call(self, args, kwargs))
 
     def _exempt_breakers(self, queue: str, error: BaseException) -> tuple[str, ...]:
-        """Return the names of the circuit breakers that are configured not to count `error` as a failure.
-
-        Two breakers are checked: that of this task, and that of the queue `queue`.
-        """
+        """Return the names of the task's and the queue's breakers, as far as they do not count `error` as a failure."""
         declared = self.app._declared_breakers
         names = (task_breaker(self.name), queue_breaker(queue))
         return tuple([name for name in names if name in declared and not declared[name].counts(error)])
@@ -334,17 +318,11 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return self.app._parent_results(job_id)
 
     def _switch_store(self, url: str) -> None:
-        """Switch the app to the store at `url`.
-
-        A child process calls this to use its worker's store instead of the one in the app's settings.
-        """
+        """Switch the app to the store at `url`. A child process does so to use its worker's store."""
         self.app._switch_store(url)
 
     def _dependencies(self, parents: Iterable[bytes]) -> tuple[After, ...]:
-        """Return the dependencies of a new job, which are the jobs and batches that it must wait for.
-
-        The ids from `task.options(after=…)` come first, followed by the ids in `parents`.
-        """
+        """Return a new job's dependencies: first those from `task.options(after=…)`, and then `parents`."""
         return build_dependencies((*self._call_options.after, *parents), self._call_options)
 
     @property
@@ -386,10 +364,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return job
 
     def _new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
-        """Build a job for a chain. The job will receive the previous job's result as its first argument.
-
-        Raises PayloadError and UsageError.
-        """
+        """Like `_new_job`, for a job in a chain whose first argument will be the previous job's result."""
         first = self._codec.input_parameter
         if first is None or self._spec.flow:
             reason = "it is a flow" if self._spec.flow else "it has no positional parameter"
@@ -412,11 +387,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return replace(job, options=replace(job.options, input_name=first.name))
 
     def _new_job_from_json(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
-        """Build a job from arguments that are already encoded.
-
-        `arguments` is a function that returns the decoded arguments by name. It is called only if a template such as
-        `unique="order:{order_id}"` needs their values.
-        """
+        """Build a job from arguments that are already encoded. `arguments` is as in `build_job`."""
         hash_key, max_bytes = self.app._hash_key, self._codec.max_bytes
         job = build_job(job_id, self.name, self._spec, self._call_options, encoded, arguments, hash_key, max_bytes)
         self.app._option_warnings.check_start(job, self._spec.expires_us, self._spec.deadline_us)
@@ -443,9 +414,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
             )
 
     def _arguments_by_name(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the call's arguments by parameter name. They need no validation, because encoding them has already
-        checked them.
-        """
+        """Return the call's arguments by parameter name. Encoding them has already validated them."""
         if self._parameter_names is None:
             return self._codec.signature.bind(*args, **kwargs).arguments
         return dict(zip(self._parameter_names, args, strict=False), **kwargs)
@@ -475,10 +444,7 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
 
 
 class AsyncTask(Task[P, R]):
-    """A task whose function is `async def`.
-
-    Calling it directly returns a coroutine, and everything else works as for `Task`.
-    """
+    """A `Task` whose function is `async def`. Calling it directly returns a coroutine."""
 
     def __call__(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]  R is the type of the awaited result
         self, *args: P.args, **kwargs: P.kwargs
@@ -527,10 +493,7 @@ def _render_key_templates(
     arguments: Mapping[str, Any],
     hash_key: HashKey,
 ) -> Options:
-    """Fill the call's arguments into the templates for its unique key, its tenant and its limits.
-
-    A template is a string such as "order:{order_id}". Returns a copy of `options` with the resulting values.
-    """
+    """Return a copy of `options` with the call's unique key, tenant and limits, filled in from their templates."""
     return replace(
         options,
         unique=None if key is None else key.render(arguments, hash_key),
@@ -540,26 +503,17 @@ def _render_key_templates(
 
 
 def unique_key_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
-    """Return the template for the job's unique key, or None if there is none.
-
-    A value from `task.options(…)` overrides the one from `@app.task(…)`.
-    """
+    """Return the template for the job's unique key: the call's, or else the task's, or None."""
     return spec.unique if call_options.unique is None else call_options.unique or None
 
 
 def conflict_action(spec: TaskSpec, call_options: CallSpec) -> OnConflict:
-    """Return the call's `on_conflict` action, which applies if another job has the same unique key.
-
-    A value from `task.options(…)` overrides the one from `@app.task(…)`.
-    """
+    """Return the option `on_conflict` of the call, or else that of the task."""
     return spec.on_conflict if call_options.on_conflict is None else call_options.on_conflict
 
 
 def tenant_template(spec: TaskSpec, call_options: CallSpec) -> KeyTemplate | None:
-    """Return the template that gives the job's tenant (the option `fair_by`), or None if there is none.
-
-    A value from `task.options(…)` overrides the one from `@app.task(…)`.
-    """
+    """Return the template for the job's tenant (the option `fair_by`): the call's, or else the task's, or None."""
     return spec.fair_by if call_options.fair_by is None else call_options.fair_by or None
 
 
@@ -642,10 +596,7 @@ def _with_conflict_policy(job: NewJob, spec: TaskSpec, call_options: CallSpec) -
 
 
 def build_dependencies(parents: Iterable[bytes], call_options: CallSpec) -> tuple[After, ...]:
-    """Return the dependencies that make a new job wait for the jobs or batches in `parents`.
-
-    The call's option `on_dep_failure` decides what happens to the new job if one of them fails.
-    """
+    """Return the dependencies on the jobs or batches in `parents`, with the call's option `on_dep_failure`."""
     need = ParentEnd.END if call_options.on_dep_failure == "run" else ParentEnd.SUCCESS
     return tuple(After(parent, need, call_options.on_dep_failure == "hold") for parent in parents)
 
@@ -661,12 +612,10 @@ _IMMUTABLE_TYPES = frozenset[type](
 def snapshot(
     codec: Codec, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_partial: bool = False
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Return a deep copy of the arguments. With `is_partial`, the task's first argument may be missing.
+    """Return a deep copy of the arguments, so that later changes to the caller's objects do not reach the job.
 
     Objects that cannot be serialized are not copied. A step of a flow may take a client or a connection, and an
-    enqueue reports the error itself.
-
-    The copy keeps later changes to the caller's objects from reaching the job.
+    enqueue reports the error itself. With `is_partial`, the task's first argument may be missing.
     """
     if not kwargs and _IMMUTABLE_TYPES.issuperset(map(type, args)):
         return args, kwargs

@@ -220,10 +220,7 @@ class ComponentSandbox(Sandbox):
 
 
 class _Pollables:
-    """The timers that a running WebAssembly component can wait for, which WASI calls `pollable` objects.
-
-    Each is stored as a deadline on the monotonic clock.
-    """
+    """The timers that a component can wait for, each stored as a deadline on the monotonic clock."""
 
     def __init__(self, aborted: threading.Event) -> None:
         self._aborted = aborted

@@ -1,6 +1,4 @@
-"""Compile a WebAssembly module to machine code, and cache it on disk under the module's hash and the
-wasmtime version.
-"""
+"""Compile a WebAssembly module to machine code, and cache it on disk under its hash and the wasmtime version."""
 
 from __future__ import annotations
 
@@ -71,10 +69,7 @@ class _Cached(NamedTuple):
 
 
 class CompiledModule:
-    """The machine code of a `.wasm` or `.wat` file, recompiled when the file changes.
-
-    It is safe to share between threads.
-    """
+    """The machine code of a `.wasm` or `.wat` file, recompiled when the file changes. Threads may share it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -153,10 +148,7 @@ def one_line(error: BaseException) -> str:
 
 
 def _user_cache() -> Path | None:
-    """Return the user's cache folder for machine code.
-
-    Returns None if it is not writable, or if other users could put code into it.
-    """
+    """Return the user's cache folder, or None if it is not writable or other users could put code into it."""
     try:
         folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "relet" / "wasm"
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

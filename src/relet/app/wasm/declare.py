@@ -97,10 +97,7 @@ def _parse_limits(path: object, memory: int | str, fuel: int | None) -> tuple[in
 
 
 def _tasks_by_function_name(task: AnyTask, tasks: Sequence[AnyTask]) -> dict[str, AnyTask]:
-    """Return the tasks that a WebAssembly flow may call, keyed by function name.
-
-    The function name is also the default name of the flow step that calls the task.
-    """
+    """Return the tasks that the flow may call, by their function's name, which is also a step's default name."""
     if tasks and not task._spec.flow:
         raise DefinitionError(
             f"task {task.name!r}: a WebAssembly module can call the tasks in tasks= only if it runs as a flow. "

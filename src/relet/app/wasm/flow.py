@@ -34,9 +34,7 @@ MAX_MESSAGE_BYTES = 32 * 2**20
 class _Request(msgspec.Struct, tag_field="verb", forbid_unknown_fields=True, kw_only=True):
     key: str = ""
     catch: bool = False
-    """If true, the error of a failed step or child job is returned to the WebAssembly module. If false, it ends the
-    flow.
-    """
+    """If true, the error of a failed step or child job is returned to the module. If false, it ends the flow."""
 
 
 class _Call(msgspec.Struct, forbid_unknown_fields=True):
@@ -118,18 +116,11 @@ def random_seed() -> dict[str, str]:
 
 
 class _FlowHost:
-    """The Python functions that a WebAssembly flow imports to call `Flow` methods, read the time and get random bytes.
-
-    Each run of the module has its own instance.
-    """
+    """The functions that one run of a module imports to call `Flow` methods, read the time and get random bytes."""
 
     def __init__(self, flow: Flow, sandbox: Sandbox, tasks: Mapping[str, AnyTask]) -> None:
         self._time: datetime = flow.enqueued_at
-        """The wall-clock time that the WebAssembly module sees.
-
-        It advances only when the module calls `flow.now`. A flow runs again from the start when it resumes, and must
-        then see the same times.
-        """
+        """The time that the module sees. Only `flow.now` advances it, so that a resumed flow sees the same times."""
         self._flow = flow
         self._sandbox = sandbox
         self._tasks = tasks
@@ -140,10 +131,7 @@ class _FlowHost:
         return to_at(self._time, name="now")
 
     def random(self, memory: Memory, address: int, length: int) -> int:
-        """Fill the module's buffer with random bytes.
-
-        The seed is stored as a step of the flow, so that the module gets the same bytes again when the flow resumes.
-        """
+        """Fill the module's buffer with random bytes. The seed is a step, so a resumed flow gets the same bytes."""
         buffer = memory.at(address, length)
         self._seed = self._seed or self._sandbox.run_in_caller_thread(
             lambda: bytes(self._flow.step(random_seed)["secret"], "utf8")

@@ -46,10 +46,7 @@ class Trapped(Exception):
 
 
 class Memory:
-    """Access to the WebAssembly module's memory while it calls a Python function.
-
-    An out-of-bounds access raises Trapped.
-    """
+    """Access to the module's memory while it calls a Python function. An out-of-bounds access raises Trapped."""
 
     def __init__(self, caller: wasmtime.Caller) -> None:
         memory = caller.get("memory")
@@ -89,9 +86,7 @@ class Sandbox:
     def __init__(self, name: str, engine: wasmtime.Engine, program: Program, limits: Limits) -> None:
         self.name = name
         self.aborted = threading.Event()
-        """Set when the WebAssembly module is aborted. A Python function that the module calls must stop blocking when
-        this is set.
-        """
+        """Set when the module is aborted. A Python function that the module has called must then stop blocking."""
         self._limits = limits
         self._engine = engine
         self._program = program
@@ -120,10 +115,9 @@ class Sandbox:
         return self._status
 
     def run_in_caller_thread(self, request: Callable[[], bytes]) -> bytes:
-        """Run the function `request` in the thread that called `Sandbox.run`, and return its result.
+        """Hand `request` from the module's thread to the thread that called `Sandbox.run`, and return its result.
 
-        The WebAssembly module runs in a separate thread. When it calls back into Python, this method hands the work to
-        the original thread. If `request` raises, the exception comes out of `Sandbox.run`.
+        If `request` raises, the exception comes out of `Sandbox.run`.
         """
         self._requests.put(request)
         answer = self._answers.get()
@@ -132,10 +126,7 @@ class Sandbox:
         return answer
 
     def abort(self, error: Exception | None = None) -> None:
-        """Stop the running WebAssembly code at its next function call or loop iteration.
-
-        If this is called more than once, the first error is kept.
-        """
+        """Stop the module at its next function call or loop iteration. The error of the first call is kept."""
         self._error = self._error or error
         self.aborted.set()
         self._engine.increment_epoch()
