@@ -98,12 +98,9 @@ def _order_duplicates(jobs: Iterable[NewJob], graph: dict[bytes, set[bytes]]) ->
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
-    """Return the dependency graph of `jobs`, as {job id: the ids that must finish before that job}.
+    """Return {job id: the ids that must finish before that job}, and {batch id: the ids of the batch's jobs}.
 
-    A job waits for its parents. If it has an order key, which makes jobs run one after another, it also waits for the
-    previous job with that key.
-
-    A job can also wait for a whole batch. The graph then has an entry {batch id: the ids of the batch's jobs}.
+    A job waits for its parents, and also for the previous job with its order key.
     """
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}

@@ -38,10 +38,7 @@ KeyError and ValueError are left out, because tasks often raise them on purpose.
 """
 
 OUTAGE_ATTEMPTS = 10
-"""The default number of attempts for a job that fails because an external service is down.
-
-It applies to tasks without their own retry policy. Together these attempts span four to nine minutes.
-"""
+"""The attempts that a task without its own retry policy gets in an outage. Together they span four to nine minutes."""
 
 _TEMPORARY_STATUSES = frozenset({408, 421, 425, 429, 450, 452, 502, 503, 504, 529})
 """HTTP and SMTP status codes that indicate a temporary failure."""
@@ -79,10 +76,7 @@ def leaf_errors(error: BaseException) -> Iterator[BaseException]:
 
 
 def chain_contains(error: BaseException, wanted: BaseException) -> bool:
-    """Return whether the exception `wanted` is `error` itself or is contained in it.
-
-    The search follows the members of exception groups, `__cause__` and `__context__`.
-    """
+    """Return whether `wanted` is `error`, or is reached through its group members, `__cause__` or `__context__`."""
     pending = [error]
     seen = set[int]()
     while pending:
@@ -106,11 +100,7 @@ def causes(error: BaseException, depth: int = 0) -> Iterator[BaseException]:
 
 
 def is_final_flow_error(error: BaseException) -> bool:
-    """Return whether retrying a flow (a durable workflow) is pointless after it raised this error.
-
-    That is the case when one of its steps or child jobs has failed permanently. Such a failure is stored, so every
-    retry of the flow would raise it again.
-    """
+    """Return whether a step or child job has failed permanently. That is stored, so retrying the flow is pointless."""
     return any(isinstance(each, (StepFailed, JobFailed, JobCancelled)) for each in causes(error))
 
 
@@ -151,8 +141,7 @@ def _match_explicitly(
 ) -> bool | None:
     """Return True if the error matches a type in `include`, False if it matches one in `exclude`, or else None.
 
-    The error's causes and the members of an exception group are checked too. If one member of a group gives True and
-    another gives False, the result is the value of `prevails`.
+    If one member of an exception group gives True and another gives False, the result is `prevails`.
     """
     if isinstance(error, exclude):
         return False

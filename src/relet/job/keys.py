@@ -55,17 +55,11 @@ class _Field(msgspec.Struct, frozen=True):
 
 
 HashKey = Callable[[], str]
-"""A function that returns the `hash_key` setting, which is the secret for template fields such as `{email:hash}`.
-
-The function is called only if a template has such a field.
-"""
+"""Returns the setting `hash_key`. It is called only if a template has a field such as `{email:hash}`."""
 
 
 class KeyTemplate(msgspec.Struct, frozen=True):
-    """A validated template such as "order:{order_id}", from which a job's unique key or other key is built.
-
-    Create one with `parse`, and build the key for a call with `render`.
-    """
+    """A validated template. Create one with `parse`, and build the key for a call with `render`."""
 
     text: str
     task: str
@@ -206,9 +200,7 @@ def _parse_field(written: str, signature: inspect.Signature, escaped: frozenset[
 
 
 def _check_path(name: str, path: tuple[str, ...], hint: object) -> None:
-    """Check that a template field such as `{order.id}` names existing attributes, as far as the type hints declare
-    them.
-    """
+    """Check that a field such as `{order.id}` names existing attributes, as far as the type hints declare them."""
     for attribute in path:
         known = _attributes(hint)
         if known is None:
@@ -259,10 +251,7 @@ def _field_value(field: _Field, arguments: Mapping[str, object]) -> object:
 
 
 def _canonical(value: Any) -> str:
-    """Convert an argument to the text that stands for it in a job's key, such as its unique key.
-
-    Two values of the same type give the same text only if they are equal.
-    """
+    """Return the text that stands for an argument in a key. Unequal values of the same type give different texts."""
     if type(value) is str and value:
         return value
     value = plain_scalar(value)

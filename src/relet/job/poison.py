@@ -27,10 +27,7 @@ host has a problem.
 """
 
 STAGGER_SUSPICIONS = TOO_MANY_SUSPICIONS - 3
-"""The number of worker crashes after which the affected jobs are restarted at different times.
-
-Running the jobs separately reveals which one crashes the worker.
-"""
+"""The number of worker crashes after which the suspects are restarted at different times."""
 
 MIN_GAP_US = 10_000_000
 MAX_GAP_US = 3_600_000_000
@@ -62,8 +59,7 @@ class Judgement(NamedTuple):
 def assign_blame(held: Iterable[HeldJob], now: int) -> Judgement:
     """Narrow down which of a dead worker's jobs crashed it.
 
-    The result says which jobs are cleared of this crash, and how long each suspect must wait before it restarts. The
-    most recently claimed suspect restarts first, because a bad job usually crashes its worker soon after starting.
+    The most recently claimed suspect restarts first, because a bad job usually crashes its worker soon after starting.
     """
     suspects = [job for job in held if job.suspicions + 1 >= STAGGER_SUSPICIONS]
     if len(suspects) < 2:

@@ -21,10 +21,9 @@ from relet.formats.textsafe import shown
 Scalar = str | int | bool
 
 CURRENT_FLOWS = "relet_flows=2"
-"""A worker requirement that keeps older versions of Relet from running jobs that they would misread.
+"""A requirement that keeps older versions of Relet from running jobs that they would misread.
 
-It is added to flows (durable workflows) and to jobs that receive the previous result in a chain. Every worker of this
-version meets the requirement automatically.
+It is added to flows, and to jobs that receive the previous result in a chain.
 """
 EVENT_CURSORS = "relet_flows=3"
 """Like `CURRENT_FLOWS`, for a flow whose events the workers of Relet 0.2.0 would skip or repeat."""
@@ -38,10 +37,7 @@ def is_internal(need: str) -> bool:
 
 
 def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:
-    """Convert a job's worker requirements to sorted strings: `{"gpu": "a100"}` becomes `("gpu=a100",)`.
-
-    Raises `UsageError`.
-    """
+    """Convert requirements to sorted tokens: `{"gpu": "a100"}` becomes `("gpu=a100",)`. Raises `UsageError`."""
     if not hasattr(needs, "items"):
         raise UsageError(
             f'The option requires is a {type(needs).__name__}. Give a dictionary: {{"gpu": True}}, or '

@@ -46,14 +46,9 @@ class BulkPreview(Record, frozen=True):
     examples: list[JobInfo]
     """Up to three of the matching jobs."""
     undoable: bool
-    """Whether this kind of bulk action can be undone. Even if it can, some jobs may not be restored, such as deleted
-    flows.
-    """
+    """Whether this kind of bulk action can be undone. Even then, some jobs, such as deleted flows, may stay changed."""
     at: datetime
-    """The time at which the jobs were counted.
-
-    Pass it as `as_of` when starting the bulk action, to exclude jobs that were enqueued later.
-    """
+    """When the jobs were counted. Start the bulk action with this as `as_of`, to exclude jobs enqueued later."""
     cancelled_dependents: int = 0
     """For a retry, the number of dependent jobs that stay cancelled unless `dependents` is set."""
     interrupted_skipped: int = 0
@@ -71,9 +66,7 @@ class BulkJob(Record, frozen=True):
     why: RedactedText
     """The reason why the job was skipped, or why its change could not be undone."""
     job: JobInfo | None
-    """The job in its current state, or None if it has been deleted. If the bulk action enqueued a copy, this is the
-    copy.
-    """
+    """The job in its current state, or None if it has been deleted. If the action enqueued a copy, this is the copy."""
 
 
 class HoldInfo(Record, frozen=True):
@@ -125,8 +118,7 @@ class HoldChange(HoldInfo, frozen=True):
 
 
 class CustomerInfo(Record, frozen=True):
-    """The number of jobs that run on behalf of one of your customers, and what these jobs have cost, for example in
-    money or tokens.
+    """The number of jobs that run on behalf of one of your customers, and their cost, such as money or tokens.
 
     The field `value` holds the customer's id, such as the value of the jobs' tag `tenant`.
     """

@@ -15,9 +15,7 @@ class BreakerStatus(Record, frozen=True):
     name: str
     """The breaker's name. A task's breaker starts with "task:", and a queue's with "queue:"."""
     state: BreakerState
-    """The breaker's state: closed (jobs and calls run), open (none run), or half-open (a few run, to test for
-    recovery).
-    """
+    """The state: closed (jobs and calls run), open (none run), or half-open (a few run, to test for recovery)."""
     rule: str
     """A readable description of when the breaker opens and how it recovers."""
     failures: int

@@ -29,9 +29,7 @@ class NodeInfo(Record, frozen=True):
     The unit is log entries in a Relet cluster, and bytes of WAL on PostgreSQL.
     """
     lag: int | None
-    """How far this node is behind the latest write. The unit is log entries in a Relet cluster, and WAL bytes on
-    PostgreSQL.
-    """
+    """How far this node is behind the latest write, in log entries on a Relet cluster, or WAL bytes on PostgreSQL."""
     timeline: int | None
     """The PostgreSQL timeline, which increases with each promotion."""
     synchronous: bool | None
@@ -55,9 +53,7 @@ class NodeInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, row: NodeRow, head: int | None) -> NodeInfo:
-        """Build the record from a node's status. `head` is the replication log position of the latest write, for
-        computing the lag.
-        """
+        """Build the record from a node's status. `head` is the log position of the latest write, for the lag."""
         lag = None if head is None or row.position is None or row.role == "stale" else max(0, head - row.position)
         offset = None if row.clock_offset_us is None else row.clock_offset_us / SECOND
         return cls._from(row, lag=lag, clock_offset_seconds=offset)
@@ -129,10 +125,7 @@ def role_text(kind: Kind, node: NodeInfo) -> str:
 
 
 def node_statistics(kind: Kind, node: NodeInfo) -> dict[str, str]:
-    """Return the node's statistics for this kind of store, formatted and keyed by column heading.
-
-    Unknown values are empty.
-    """
+    """Return the node's formatted statistics for this kind of store, by column heading. Unknown values are empty."""
     clock = "" if node.clock_offset_seconds is None else f"{node.clock_offset_seconds:+z.1f} s"
     if kind == "postgresql":
         return {

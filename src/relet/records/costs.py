@@ -46,18 +46,14 @@ class Cost(Record, frozen=True):
 
     @classmethod
     def of(cls, row: CostRow, by: Collection[str]) -> Cost:
-        """Build a cost total from a database row. Only the grouping fields named in `by` are set, and the others are
-        None.
-        """
+        """Build the record from a store row. The grouping fields that `by` does not name are None."""
         names: dict[str, Any] = {name: getattr(row, name) for name in GROUP_FIELDS if name in by}
         at = from_at(row.at) if any(name in TIME_GROUPS for name in by) else None
         return cls(row.unit, decimal_of(row.total), at, **names)
 
 
 class BudgetUse(Record, frozen=True):
-    """How much of a budget has been spent in its current period, such as today. The amount covers either all jobs, or
-    only those of one tenant (such as a customer).
-    """
+    """How much of a budget all jobs, or those of one tenant, have spent in the current period, such as today."""
 
     key: RedactedText
     """The tenant, or empty for all tenants together."""
@@ -87,8 +83,9 @@ class BudgetUse(Record, frozen=True):
 
     @property
     def state(self) -> str:
-        """The budget's state: "open" (within budget), "warned" (nearly used up), "exceeded", or "lifted" (not enforced
-        for this period).
+        """The budget's state.
+
+        It is "open" (within budget), "warned" (nearly used up), "exceeded", or "lifted" (not enforced for this period).
         """
         if self.exceeded:
             return "lifted" if self.lifted else "exceeded"
@@ -135,8 +132,9 @@ class BudgetInfo(Record, frozen=True):
     until: datetime | None = None
     """The end of the current period."""
     state: str = "open"
-    """The budget's state: "open" (within budget), "warned" (nearly used up), "exceeded", or "lifted" (not enforced for
-    this period).
+    """The budget's state.
+
+    It is "open" (within budget), "warned" (nearly used up), "exceeded", or "lifted" (not enforced for this period).
     """
     warned: bool = False
     exceeded: bool = False
@@ -144,9 +142,7 @@ class BudgetInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, row: BudgetRow, key: str, use: BudgetUsage) -> BudgetInfo:
-        """Build the record from a budget's database row and its spending (`use`). `key` is the tenant, or "" for all
-        tenants.
-        """
+        """Build the record from a budget's row and its spending (`use`). `key` is the tenant, or "" for all tenants."""
         rule_fields = msgspec.structs.asdict(row.rule)
         rule_fields["amount"], rule_fields["warn"] = Decimal(row.rule.amount), Decimal(row.rule.warn)
         spent = BudgetUse.of(key, use)

@@ -85,14 +85,9 @@ class CauseInfo(Record, frozen=True):
     first_at: datetime
     last_at: datetime
     first_seen_at: datetime | None = None
-    """The time at which a job first failed permanently with this error. It is kept even after that job is resolved or
-    gone.
-    """
+    """When a job first failed permanently with this error. The time is kept even after that job is resolved or gone."""
     returned_at: datetime | None = None
-    """The time at which this error came back after it seemed fixed.
-
-    The error seemed fixed when all jobs that had failed with it were resolved, retried or deleted.
-    """
+    """When this error came back after all jobs that had failed with it were resolved, retried or deleted."""
     note: RedactedText = ""
     noted_by: RedactedText = ""
     trend: tuple[int, ...] = ()
@@ -119,10 +114,7 @@ class CauseInfo(Record, frozen=True):
 
 
 class MutedCause(Record, frozen=True):
-    """An error that an operator has muted for one task, because it is already known.
-
-    When another job of that task fails permanently with this error, Relet marks the failure as resolved automatically.
-    """
+    """A known error of one task that an operator has muted, so that its new dead letters are resolved automatically."""
 
     key: str
     task: str

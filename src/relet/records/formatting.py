@@ -77,9 +77,7 @@ def uptime(fraction: float | None, since: datetime | str | None, now: int, zone:
 
 
 def short_time(when: datetime | str, now: int, zone: tzinfo | None = None) -> str:
-    """Format a past time briefly: "11:40" for today, or else "2026-12-20 11:40". " UTC" is appended if
-    `zone` is UTC.
-    """
+    """Format a past time as "11:40" for today, or else as "2026-12-20 11:40". " UTC" is appended if `zone` is UTC."""
     at = _datetime(when).astimezone(zone)
     today = from_at(now).astimezone(zone)
     day = "" if at.date() == today.date() else f"{at:%Y-%m-%d} "

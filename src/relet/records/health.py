@@ -24,10 +24,7 @@ class QueueHealth(Record, frozen=True):
     succeeded: int
     """The number of successful runs in the recent period set by `health_window`."""
     failed: int
-    """The number of failed runs in the recent period set by `health_window`.
-
-    Runs that raised `Reject` or `RetryLater` do not count.
-    """
+    """The number of failed runs within `health_window`. Runs that raised `Reject` or `RetryLater` do not count."""
     failure_rate: float
     """The fraction of runs that failed within `health_window`, from 0 to 1."""
     total_succeeded: int
@@ -83,9 +80,7 @@ class ScaleHint(Record, frozen=True):
     slots: int
     """The number of jobs that each worker runs at once."""
     ready: int
-    """The number of jobs that could start as soon as a worker has capacity. Jobs blocked by a pause or a limit do not
-    count.
-    """
+    """The number of jobs that only wait for a free worker. Jobs that a pause or a limit blocks do not count."""
     running: int
     oldest_seconds: float
     """The time for which the oldest ready job has been waiting."""
@@ -99,21 +94,14 @@ class Span(Record, frozen=True):
     """The uptime over the last day, week or 30 days."""
 
     part: float | None
-    """The uptime as a fraction from 0 to 1: the share of the monitored time in which a functioning worker was
-    available.
-    """
+    """The fraction of the monitored time, from 0 to 1, in which a functioning worker was available."""
     down_seconds: float
     left_seconds: float
-    """How much more downtime this period may have before the uptime target is missed. It is negative if the target was
-    missed.
-    """
+    """How much more downtime this period may have before the uptime target is missed. Negative if it was missed."""
     since: datetime | None
     """The start of the period, or the time at which uptime monitoring began if that is later."""
     paused_seconds: float
-    """The time for which the queue was deliberately paused, which does not count as downtime.
-
-    A pause is deliberate if it was given a reason or an end time.
-    """
+    """The time for which the queue was paused with a reason or an end time, which does not count as downtime."""
 
     @classmethod
     def of(cls, uptime: Uptime) -> Span:
@@ -124,9 +112,7 @@ class Span(Record, frozen=True):
 
 
 class Spans(Record, frozen=True):
-    """For how much of the last day, week and month all queues were up at the same time. A queue is up while it has a
-    functioning worker.
-    """
+    """For how much of the last day, week and month all queues had a functioning worker at the same time."""
 
     day: Span
     week: Span

@@ -71,9 +71,7 @@ class JobInfo(Record, frozen=True):
     """The message that the job last reported with `ctx.progress`."""
     error: RedactedText | None
     cancel_asked: RedactedText | None
-    """The reason for a pending cancellation. It is set while a running job has been asked to stop, but has not stopped
-    yet.
-    """
+    """The reason for a cancellation, while the running job has been asked to stop but has not stopped yet."""
     needs: list[str] = field(default_factory=list[str])
     """The capabilities, such as a GPU, that a worker must offer to run the job. They come from the option `requires`.
     """
@@ -152,10 +150,7 @@ class BondInfo(Record, frozen=True):
     is_batch: bool = field(name="batch")
     """Whether the other end of the dependency is a batch instead of a job."""
     state: str | None
-    """The current state of the job or batch at the other end of the dependency.
-
-    For a batch, it is open, succeeded or failed.
-    """
+    """The current state of the job or batch at the other end. For a batch, it is open, succeeded or failed."""
     on_failure: str
     """What happens to the waiting job if the job that it depends on does not succeed.
 
@@ -169,11 +164,7 @@ class BondInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, row: EdgeRow, *, parent: bool) -> BondInfo:
-        """Build the record from a dependency's database row.
-
-        If `parent` is true, the record describes the job or batch that is waited for. Otherwise it describes the
-        waiting job.
-        """
+        """Build the record from a dependency's row. It describes the parent if `parent` is true, or else the child."""
         on_failure = "hold" if row.hold else "skip" if row.need == "success" else "run"
         other = row.parent_id if parent else row.child_id
         return cls(UUID(bytes=other), row.name, row.is_batch, row.state, on_failure, row.outcome)
@@ -334,10 +325,7 @@ def _waits_without_timeout(row: JobRow) -> bool:
 
 
 class LineInfo(Record, frozen=True):
-    """A group of unfinished jobs that run one at a time, because the task option `order` gives them the same key.
-
-    Relet calls such a group a line.
-    """
+    """A line: the unfinished jobs that run one at a time, because the task option `order` gives them the same key."""
 
     key: RedactedText
     head: JobInfo

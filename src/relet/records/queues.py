@@ -89,9 +89,7 @@ class QueueInfo(Record, frozen=True):
     rate: str | None = None
     """The limit on job starts, such as "50/min"."""
     rate_used: tuple[int, ...] = ()
-    """For each of the queue's rate limits, such as "50/min", the number of jobs that started within its current time
-    window.
-    """
+    """For each of the queue's rate limits, such as "50/min", the number of jobs that started in its current window."""
     next_start_at: datetime | None = None
     """The time at which the next job may start, if the rate limit currently allows none."""
     limited_by: RedactedText | None = None
@@ -131,9 +129,7 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """The weight of one tenant, such as a customer or team, in a queue. The higher a tenant's weight, the more of its
-    jobs start compared with those of other tenants. The task option `fair_by="{customer_id}"`, for example, makes each
-    customer id a tenant.
+    """The weight of one tenant in a queue. With `fair_by="{customer_id}"`, for example, each customer id is a tenant.
 
     A queue lists each tenant that has jobs in it, or had some recently. It also lists each tenant whose weight you have
     set, even without jobs.

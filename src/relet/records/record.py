@@ -86,8 +86,7 @@ name.
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A read-only snapshot of one object, such as a job. Python, the CLI's `--json` and the HTTP API return the same
-    content.
+    """A read-only snapshot of one object, such as a job. Python, `--json` and the HTTP API return the same content.
 
     Ids are UUIDs, and times are UTC datetimes. Some counts stop at a maximum, and that value then means "this many or
     more". Later versions may add fields, but never remove one or change its meaning. A field with a different name in
@@ -246,9 +245,7 @@ def _redact_fields(redactors: list[tuple[str, Redactor]], record: dict[str, Any]
 
 
 def _without_exponent(amount: str) -> str:
-    """Format a decimal string without an exponent, as the database stores it. Extremely small amounts keep their
-    exponent.
-    """
+    """Format a decimal string without an exponent, as the database stores it, unless the amount is extremely small."""
     return amount if "E" not in amount or Decimal(amount).adjusted() <= -30 else format(Decimal(amount), "f")
 
 

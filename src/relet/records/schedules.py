@@ -1,6 +1,4 @@
-"""Records for routines (schedules declared in code) and schedules added at run time: their status, their history, and
-backfills.
-"""
+"""Records for the status, history and backfills of routines, and of schedules that were added at run time."""
 
 from __future__ import annotations
 
@@ -22,9 +20,7 @@ class RoutineStatus(Record, frozen=True):
 
     name: str
     mode: str
-    """How the periodic task runs: "scheduled" (at set times), "triggered" (on request) or "continuous" (in an endless
-    loop).
-    """
+    """How the task runs: "scheduled" (at set times), "triggered" (on request) or "continuous" (in an endless loop)."""
     task: str
     rule: str
     """A readable description of when the periodic task runs. Empty if it runs only when triggered."""
@@ -143,9 +139,7 @@ class FiringInfo(Record, frozen=True):
     """The id of the job that was created for this run. None if the run was skipped, and `cause` then gives the reason.
     """
     cause: RedactedText
-    """The reason for this history entry: "due" for a regular run, the user's name for a manual run, or else why the run
-    was skipped.
-    """
+    """The reason: "due" for a regular run, the user's name for a manual run, or why the run was skipped."""
     fired_at: datetime
     ended_at: datetime | None
     outcome: str | None

@@ -20,9 +20,7 @@ class SlotInfo(Record, frozen=True):
     restarts: int
     """The number of automatic restarts since the supervisor started."""
     recent_ends: int
-    """How often the process has exited recently. After too many exits, it is no longer restarted and its state is
-    "errored".
-    """
+    """How often the process has exited recently. After too many exits, it is "errored" and no longer restarted."""
     running: int
     """The number of running jobs, if the process is a worker."""
     done: int

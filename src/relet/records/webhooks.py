@@ -51,9 +51,7 @@ class Delivery(Record, frozen=True):
     message: str
     """The `webhook-id` header of the message, which is the same for every attempt."""
     webhook: str
-    """The webhook's name. Empty if the message goes to a URL from the job's own `notify` option instead of to a
-    webhook.
-    """
+    """The webhook's name. Empty if the message goes to the URL in the job's own option `notify`."""
     event: str
     job_id: UUID | None
     """The id of the job that the event is about."""

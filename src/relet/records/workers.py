@@ -1,7 +1,4 @@
-"""Records for worker processes and the leases that they hold.
-
-`WorkerAdvice` finds out which kind of worker runs a task or a queue, so that advice names the right one.
-"""
+"""Records for worker processes and the leases that they hold, and advice on which kind of worker to start."""
 
 from __future__ import annotations
 
@@ -26,10 +23,7 @@ from relet.store.port.store import Insights
 from relet.store.port.values import Reclaimed
 
 NO_PID = 0
-"""The placeholder process id that is stored for a remote worker, which connects over HTTP.
-
-Such a worker's `host` field names the Relet server at which it registered.
-"""
+"""The placeholder process id that is stored for a remote worker. See `WorkerInfo.pid`."""
 
 _STATE_BY_REQUEST = {"drain": "draining", "stop": "stopping"}
 
@@ -56,17 +50,11 @@ class WorkerInfo(Record, frozen=True):
     tier: int
     """The worker's setting `tier`. Above 0, the worker takes only jobs that other workers have left waiting."""
     seat: str
-    """The name of the worker's failover group, or empty if it has none.
-
-    Only one worker of a group runs jobs. The others stand by to take over.
-    """
+    """The name of the worker's failover group, in which one worker runs jobs and the others stand by. Empty if none."""
     seat_rank: int
     """The worker's rank in its failover group. The lowest number is preferred as the active worker."""
     seat_holder: str
-    """The name of the active worker in this worker's failover group, or empty if there is none.
-
-    Only the active worker runs jobs. The others stand by to take over.
-    """
+    """The name of the worker that runs the jobs of this worker's failover group, or empty if there is none."""
     standby: bool
     """Whether this worker is a spare that runs no jobs, because another worker of its failover group is the active one.
     """
@@ -191,9 +179,7 @@ class RecoveredWorker(Record, frozen=True):
 
 
 class BurstSummary(Record, frozen=True):
-    """The final report of `relet worker --burst`, which exits when no job is due. It counts the jobs run and the jobs
-    left.
-    """
+    """The final report of `relet worker --burst`, which exits when no job is due: the jobs run and the jobs left."""
 
     complete: bool
     """False if a signal or a command stopped the worker before it had run everything that was due."""
@@ -213,10 +199,7 @@ class BurstSummary(Record, frozen=True):
     paused_queues: tuple[str, ...]
     """The paused queues that have ready jobs."""
     next_due_at: datetime | None
-    """The earliest time at which a job or periodic task is due, in any queue.
-
-    This time can be in the past, if it arrived while the worker was running.
-    """
+    """The earliest due time of a job or periodic task in any queue. It may have passed while the worker was running."""
 
 
 # ── Advice on which worker to start ──
