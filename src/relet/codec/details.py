@@ -51,10 +51,9 @@ class Carrier:
 
 
 def collect(value: object, with_bytes: bool = False, parents: _Parents = ()) -> Details:
-    """Return the metadata that encoding `value` as JSON would lose, such as time zone names and unset model fields.
+    """Return the metadata that encoding `value` as JSON would lose.
 
-    With `with_bytes`, the metadata also says which values are `bytes`, because they look like strings in JSON. That is
-    needed if the code that enqueues a job does not know the task's type hints.
+    Pass `with_bytes` to mark `bytes` values too. That is needed if the sender does not know the task's type hints.
     """
     if plan := _plan_for(type(value)):
         # Stop at a reference cycle. A field that is excluded from the JSON may refer back to its parent.
@@ -160,8 +159,6 @@ class _ArrayPlan:
 
 
 class _DictPlan:
-    """Handles the keys and values of a dictionary."""
-
     def collect(self, value: Any, with_bytes: bool, parents: _Parents) -> Details:
         details: Details = {}
         for key, member in value.items():

@@ -83,12 +83,9 @@ def passed_arguments(record: Struct) -> dict[str, Any]:
 
 
 def injected_parameters(signature: inspect.Signature) -> dict[str, str]:
-    """Find the task's parameters whose values are not stored with a job, and which a caller therefore cannot pass.
+    """Return the parameters whose values are not stored with a job, each with the reason. A caller cannot pass them.
 
-    Return the reason for each, by parameter name. There are two kinds:
-
-    - parameters that a dependency injection library fills in
-    - parameters that have a default, and whose type cannot be represented in JSON
+    Either a dependency injection library fills them in, or they have a default and a type that JSON cannot represent.
     """
     parameters = signature.parameters.values()
     # With `*args`, every parameter before it must be passed by position, so none of them can be left out.
@@ -199,13 +196,10 @@ def may_have_input(options: str | None) -> bool:
 
 
 def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
-    """Pass the results of earlier jobs in a chain to the next job, and return that job's new JSON arguments.
+    """Return a job's JSON arguments with the `results` that `shape` selects passed to its `first` parameter.
 
-    `first` is the task's first parameter, which receives the results. `shape` selects them: `0` passes `results[0]`,
-    and `[0, 1]` passes a list of the first two results. Raises IndexError if a result is missing.
-
-    If the first parameter is `*args`, the results are inserted at the front of `*args`. If it is an ordinary parameter
-    and an operator has already given it a value, that value is kept.
+    If that parameter is `*args`, the results are inserted at its front. An ordinary parameter keeps a value that an
+    operator has already given it. Raises IndexError if a result is missing.
     """
     members = msgspec.json.decode(args, type=dict[str, Raw])
     details = trailer.read(args)

@@ -56,7 +56,6 @@ NANOSECONDS_LOST = "its nanoseconds would be lost; round it to microseconds, for
 def refuse(
     subject: str, path: str, problem: str, *, consequence: str = NOTHING_WRITTEN, stored: str | None = None
 ) -> NoReturn:
-    """Raise a `PayloadError` that names the payload, the path within it, the problem and the consequence."""
     path = one_line(path if len(path) <= _PATH_CHARS else f"{path[:_PATH_CHARS]}…")
     at_path = f", at {path}" if path else ""
     raise PayloadError(f"{subject}{at_path}: {problem}. {consequence}", path=path, stored=stored)
@@ -278,7 +277,7 @@ def _fits(value: object, hint: Any) -> bool:
 
 
 def validate_payload(value: object, subject: str, *, naive: bool = False) -> None:
-    """Raise `PayloadError` if any part of a value cannot be stored as JSON, for example NaN or a NUL character."""
+    """Raise `PayloadError` if any part of a value violates the payload rules."""
     try:
         plain = msgspec.to_builtins(value, builtin_types=_DATETIMES, str_keys=True, enc_hook=encode_hook)
     except RecursionError:
@@ -291,10 +290,7 @@ def validate_payload(value: object, subject: str, *, naive: bool = False) -> Non
 
 
 def find_violation(value: object, path: str = "", depth: int = 0, naive: bool = False) -> tuple[str, str] | None:
-    """Find the first part of a value that Relet cannot store as JSON, such as NaN or a NUL character.
-
-    `value` must consist of built-in types. Returns that part's path and a description of the problem, or None.
-    """
+    """Return the path and the problem of the first violation in `value`, which must consist of built-in types."""
     if isinstance(value, (dict, list, tuple)):
         if depth >= MAX_DEPTH:
             return path, f"it is nested deeper than {MAX_DEPTH} levels"
@@ -320,11 +316,7 @@ def _sorted_sets(value: object, dump_mode: int) -> object:
 
 
 def _sets_by_text(value: Any, built: Any) -> object:
-    """Sort the lists that were made from sets, so that a set is always encoded in the same order.
-
-    `value` is the original object, and `built` is its conversion to plain lists and dicts. Returns a copy of `built` in
-    which the members of each former set are sorted by their JSON text.
-    """
+    """Return a copy of `built`, the plain form of `value`, with the members of each set sorted by their JSON text."""
     if isinstance(built, dict):
         named = cast("dict[str, Any]", built)
         return {
@@ -337,10 +329,7 @@ def _sets_by_text(value: Any, built: Any) -> object:
 
 
 def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
-    """Return the values in a dictionary or object, in the order in which they appear in its JSON.
-
-    `written` is that JSON, as a plain dictionary.
-    """
+    """Return the values in a dictionary or object, in the order that they have in `written`, its plain JSON form."""
     if isinstance(value, dict):
         return list(cast("dict[Any, Any]", value).values())
     renamed: tuple[str, ...] = getattr(value, "__struct_encode_fields__", ())
@@ -349,10 +338,9 @@ def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
 
 
 def _restore_dict_order(sorted_: Any, given: Any) -> object:
-    """Put the keys of every dictionary in `sorted_` back into the order that they have in `given`.
+    """Put the keys of every dictionary in `sorted_` back into the order that they have in the unsorted `given`.
 
-    msgspec sorts dictionary keys whenever it sorts sets, but only the sets should be sorted. `given` is the same value
-    without any sorting. Sets need no repair, because they cannot contain dictionaries.
+    msgspec sorts dictionary keys whenever it sorts sets. Sets need no repair, because they cannot contain dictionaries.
     """
     if isinstance(sorted_, dict) and isinstance(given, dict) and sorted_.keys() == given.keys():
         return {key: _restore_dict_order(sorted_[key], member) for key, member in cast("dict[str, Any]", given).items()}

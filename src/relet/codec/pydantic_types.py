@@ -50,7 +50,6 @@ def adapt(hint: Any) -> AdaptedHint | None:
 
 
 def is_model(cls: Any) -> bool:
-    """Return whether a class is a pydantic model."""
     return hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump")
 
 

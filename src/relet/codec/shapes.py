@@ -48,16 +48,13 @@ class Shape:
         union or any other type.
         """
         self.members: dict[str | int, Shape] = {}
-        """The expected JSON structure of each declared member, keyed by field name or, for a tuple, by index."""
+        """The shape of each declared member, by field name or, for a tuple, by index."""
         self.rest = rest
-        """The expected structure of a container's elements, such as the `T` in `list[T]`.
-
-        It applies to every element that has no entry in `members`. If it is None, such elements are extras.
-        """
+        """The shape of all elements that are not in `members`, as for `list[T]`. If it is None, they are extras."""
         self.forbids_extras = False
         """Whether the type refuses an extra key or item, instead of ignoring it."""
         self.key: Shape | None = None
-        """If the type hint is a mapping, the expected structure of its keys."""
+        """If the type hint is a mapping, the shape of its keys."""
         self.tags: dict[str | int, Collection[Any]] = {}
         """The allowed values of each discriminator field, which identifies this class within a union."""
         self.cls: Any = None
@@ -67,7 +64,7 @@ class Shape:
         self.bits: int | None = None
         """If the type hint is an `enum.Flag`, the bits that it allows in any combination."""
         self.alternatives: list[Shape] = []
-        """If the type hint is a union, the expected structure of each of its types."""
+        """If the type hint is a union, the shape of each of its types."""
 
     @property
     def is_record(self) -> bool:
@@ -171,8 +168,6 @@ def _tags_allow(shape: Shape, value: Any) -> bool:
 
 
 class _Builder:
-    """Derives the expected JSON structure (`Shape`) of a type hint, including its nested types."""
-
     def __init__(self) -> None:
         self._named: dict[tuple[Any, ...], Shape] = {}
         """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
@@ -180,7 +175,7 @@ class _Builder:
         """The pydantic settings that apply to the class being visited. It is None outside of a pydantic model."""
 
     def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
-        """Return the expected JSON structure of `hint`. `variables` resolves the enclosing class's type variables."""
+        """Return the shape of `hint`. `variables` resolves the enclosing class's type variables."""
         origin = get_origin(hint) or hint
         arguments = get_args(hint)
         if isinstance(hint, typing.TypeVar):
@@ -522,7 +517,6 @@ def _type_variables(hint: Any) -> tuple[Any, ...]:
 
 
 def _substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
-    """Replace the type variables in `hint` with their `arguments`."""
     values = tuple(arguments.get(variable, variable) for variable in _type_variables(hint))
     if isinstance(hint, typing.TypeVar):
         return values[0]

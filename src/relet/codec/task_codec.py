@@ -79,10 +79,7 @@ from relet.formats.textsafe import shown
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
-"""How many results of a task without a return type hint are checked for values that JSON would change.
-
-An example is a date, which comes back as a string. To save time, only the first results of each task are checked.
-"""
+"""How many results of a task without a return type hint are checked for values that JSON would change."""
 STORED_UNCHANGED = "The stored value was not changed."
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
@@ -260,10 +257,7 @@ class Codec:
 
     @cached_property
     def without_input(self) -> Codec:
-        """A copy of this codec without the task's first parameter, for use when the task is part of a chain.
-
-        In a chain, the caller does not pass that parameter, because it receives the previous job's result.
-        """
+        """A copy of this codec without the `input_parameter`, which the caller does not pass in a chain."""
         first = self.input_parameter
         if first is None or first.kind is first.VAR_POSITIONAL:
             return self
@@ -282,7 +276,6 @@ class Codec:
 
     @cached_property
     def arguments_shape(self) -> Shape:
-        """The JSON structure of the task's parameters."""
         return shape_of(self._record)
 
     @cached_property
@@ -291,7 +284,6 @@ class Codec:
 
     @cached_property
     def result_shape(self) -> Shape:
-        """The JSON structure of the task's return type hint."""
         return shape_of(self._result_decoder.type)
 
     @cached_property
@@ -567,10 +559,7 @@ def _required_checks(task: str, subject: str, hint: Any) -> RequiredChecks:
 
 
 def _path_and_problem(error: BaseException) -> tuple[str, str]:
-    """Split a msgspec error into a path and a problem.
-
-    For example, "Expected `int`, got `str` - at `$.order.id`" becomes ("order.id", "expected int, got str").
-    """
+    """Split "Expected `int`, got `str` - at `$.order.id`" into ("order.id", "expected int, got str")."""
     if isinstance(error, RecursionError):
         return "", "it is nested too deeply"
     flaw, _, path = str(error).rpartition(" - at `$") if " - at `$" in str(error) else (str(error), "", "")

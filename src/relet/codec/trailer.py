@@ -22,7 +22,7 @@ from relet.codec.details import Carrier, Details
 from relet.codec.payload import decode_exactly, decode_object_exactly
 
 END = "\t"
-"""Marks the end of the metadata, such as time zone names, that Relet encodes as whitespace after a JSON text."""
+"""Marks the end of a trailer."""
 
 _TO_WHITESPACE = str.maketrans("01", " \t")
 _TO_BITS = str.maketrans(" \t", "01")
@@ -35,7 +35,7 @@ _CARRIERS: dict[Any, Any] = {kind: type(kind.__name__, (Carrier, kind), {}) for 
 
 
 def attach(text: str, details: Details) -> str:
-    """Append metadata such as time zone names (`details`) to a JSON text, encoded as trailing whitespace."""
+    """Append `details` to a JSON text as its trailer."""
     if not details:
         return text
     tree = msgspec.json.encode(details)
@@ -43,10 +43,7 @@ def attach(text: str, details: Details) -> str:
 
 
 def read(text: str) -> Details:
-    """Decode the metadata, such as time zone names, that `attach` encoded as whitespace at the end of a JSON text.
-
-    The result is empty if the trailing whitespace encodes no metadata.
-    """
+    """Decode the trailer of a JSON text. The result is empty if the trailing whitespace is not a trailer."""
     if not text.endswith(END):
         return {}
     trailer = text[len(text.rstrip()) :]
@@ -73,10 +70,7 @@ _unpack_cached = lru_cache(_unpack)
 
 
 def as_member(name: str, text: str) -> str:
-    """Wrap the JSON `text` in an object under the key `name`, so that `5` becomes `{"name":5}`.
-
-    Relet may have appended metadata to `text`, such as time zone names. The result keeps that metadata.
-    """
+    """Wrap the JSON `text` in an object, so that `5` becomes `{"name":5}`. The result keeps the trailer's metadata."""
     details = read(text)
     member = f"{{{msgspec.json.encode(name).decode()}:{text.rstrip()}}}"
     return attach(member, {f".{name}": details} if details else {})
@@ -93,10 +87,7 @@ def stored_arguments(text: str) -> dict[str, Any]:
 
 
 def stored_value(text: str) -> Any:
-    """Decode a stored value into plain JSON types.
-
-    The result keeps metadata such as time zone names, so that encoding it again does not lose them.
-    """
+    """Decode a stored value into plain JSON types, keeping the trailer's metadata for re-encoding."""
     return _carrying(decode_exactly(text), read(text))
 
 

@@ -29,10 +29,7 @@ from relet.codec.payload import MAX_INT, MIN_INT
 from relet.codec.pydantic_types import AdaptedHint, adapt, is_model, json_reader
 
 UNTYPED: tuple[object, ...] = (inspect.Parameter.empty, Any, object)
-"""Annotations that are treated like a missing type hint.
-
-The task then receives plain JSON values, as if they had passed through `json.dumps` and `json.loads`.
-"""
+"""Annotations that are treated like a missing type hint, so that the task receives plain JSON values."""
 
 _RELET_NAMES = ("Context", "Flow", "AsyncFlow", "Snooze", "RetryLater", "Reject", "Cancel")
 """Relet's classes that can be resolved in a task's type hints even if they are imported only under `TYPE_CHECKING`."""
@@ -53,10 +50,7 @@ _INT64 = typing.Annotated[int, msgspec.Meta(ge=MIN_INT, le=MAX_INT)]
 
 
 class HintError(Exception):
-    """Raised for a type hint that cannot be used for a task's arguments or result.
-
-    Its message is not a whole sentence, because it is inserted into the message of another error.
-    """
+    """Raised for an unsupported type hint. Its message is not a whole sentence, because it becomes part of another."""
 
 
 class Unresolved(NamedTuple):
@@ -65,16 +59,12 @@ class Unresolved(NamedTuple):
     name: str
 
     def error(self) -> HintError:
-        """Return the error to raise if code tries to use this type hint, which could not be resolved."""
         advice = "import it outside of TYPE_CHECKING, at the top of the module"
         return HintError(f"a type hint names {self.name!r}, which cannot be found; {advice}")
 
 
 class CheckLevel(enum.IntEnum):
-    """How strictly Relet checks that a value survives a JSON round trip.
-
-    Each level includes the checks of the lower levels.
-    """
+    """How strictly Relet checks that a value survives a JSON round trip. Each level includes the lower ones."""
 
     PLAIN = 0
     """Require a value to have the same class after a JSON round trip. This is for scalars such as `int`."""
@@ -90,10 +80,7 @@ class CheckLevel(enum.IntEnum):
 
 
 class RequiredChecks(NamedTuple):
-    """The checks that values of a type hint need when they are encoded as JSON.
-
-    They are derived once from the hint, so that values of simple types skip unnecessary checks.
-    """
+    """The checks that values of a type hint need. They are derived once, so that simple types skip unnecessary ones."""
 
     level: CheckLevel
     sets: bool = False
@@ -105,10 +92,7 @@ class RequiredChecks(NamedTuple):
     check, Relet must compare the value member by member, which is much slower.
     """
     models: bool = False
-    """Whether values of this type may contain pydantic models.
-
-    To encode a model, Relet may have to call `model_dump` several times with different options.
-    """
+    """Whether values may contain pydantic models, for which several `payload.DUMP_MODES` may have to be tried."""
     details: bool = False
     """Whether values may need metadata that JSON cannot express, such as time zone names (see `relet.codec.trailer`)."""
     records: bool = False
@@ -297,10 +281,7 @@ def _child_types(node: tree.Type) -> list[tree.Type]:
 
 
 def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
-    """Return the strictest `CheckLevel` for which `==` can verify that a value of this type survived a JSON round trip.
-
-    `==` does not catch every change. For example, `1 == Decimal(1)` is true although the classes differ.
-    """
+    """Return the `RequiredChecks.equality` of this type."""
     if isinstance(node, tree.AnyType | tree.DecimalType):
         return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1).
     if isinstance(node, tree.EnumType):
@@ -368,10 +349,7 @@ def _is_path(cls: Any) -> bool:
 
 
 def schema_of(hint: Any) -> dict[str, Any]:
-    """Return the JSON Schema (2020-12) of a type, for clients in other languages.
-
-    If the type has no schema, return the empty schema, which allows everything.
-    """
+    """Return the JSON Schema (2020-12) of a type. If it has none, return the empty schema, which allows everything."""
     try:
         schema = msgspec.json.schema(hint, schema_hook=_custom_class_schema)
     except Exception:  # noqa: BLE001  this calls methods of the user's classes

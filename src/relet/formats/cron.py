@@ -67,23 +67,15 @@ _LAST = (datetime(9900, 1, 1) - _NAIVE_EPOCH) // timedelta(microseconds=1)  # no
 
 
 class Cron(msgspec.Struct, frozen=True):
-    """A parsed and validated cron expression.
-
-    The fields `hourly` and `repeats` determine its behaviour at daylight saving changes (see the module docstring).
-    """
+    """A parsed and validated cron expression."""
 
     fields: str
     """The five fields, separated by single spaces."""
     sim: CronSim
     hourly: bool
-    """Whether the cron expression matches all 24 hours of the day, as "15 * * * *" does.
-
-    Such a schedule keeps running every hour when daylight saving time starts or ends. Other schedules keep their local
-    time of day.
-    """
+    """Whether the expression matches all 24 hours of the day, as "15 * * * *" does."""
     repeats: bool
-    """Whether the schedule also runs in the repeated hour when the clocks go back at the end of daylight saving time.
-    """
+    """Whether a run in an overlap is due both times."""
 
     def matches_from(self, local: int) -> Iterator[int]:
         """Yield the matching local times from `local` on, in ascending order.
@@ -95,10 +87,7 @@ class Cron(msgspec.Struct, frozen=True):
                 yield (match - _NAIVE_EPOCH) // timedelta(microseconds=1)
 
     def count(self, low: int, top: int) -> int:
-        """Count the local times that match the cron expression, from `low` up to but excluding `top`.
-
-        The running time grows with the number of days in that range.
-        """
+        """Count the matching local times with `low <= time < top`. The cost grows with the number of days."""
         if top <= low:
             return 0
         days = sum(self._matches_day(day) for day in range(low // DAY, top // DAY))
@@ -179,9 +168,7 @@ def _field_count_problem(count: int) -> str:
 
 
 def _check_field(text: str, field_index: int, field: re.Match[str]) -> None:
-    """Raise UsageError if a comma-separated part of a cron field is invalid, or has a step larger than the field's
-    range.
-    """
+    """Raise UsageError if a comma-separated part of a field is invalid, or has a step larger than the field's range."""
     start = field.start()
     for term in field[0].split(","):
         what_is_wrong = _term_problem(term, field_index)
@@ -311,20 +298,13 @@ def stretches(zone: tzinfo, start: int, end: int) -> Iterator[Stretch]:
 
 
 class _Span(msgspec.Struct, frozen=True):
-    """A range of local times with one UTC offset, in which to search for matches of a cron expression.
-
-    The range is `low <= time < top`.
-    """
+    """The local times with `low <= time < top`, which have one UTC offset."""
 
     low: int
     top: int
     offset: int
     gap_due_at: int | None
-    """The time of an extra run that replaces a run lost to daylight saving time, or None if no run was lost.
-
-    For example, the clocks jump from 02:00 to 03:00, so a run scheduled for 02:30 never comes up. It takes place at
-    03:00 instead, which is the start of this range.
-    """
+    """The time at which this span starts, if a run fell into the gap before it and is due then. Otherwise None."""
 
 
 class LocalTimes(msgspec.Struct, frozen=True):
@@ -360,10 +340,7 @@ class LocalTimes(msgspec.Struct, frozen=True):
         return sum(self.cron.count(span.low, span.top) + (span.gap_due_at is not None) for span in spans)
 
     def latest(self, number: int, until: int) -> tuple[int, ...]:
-        """Return the schedule's last `number` due times, up to and including `until`. At least that many must exist.
-
-        A binary search finds how many minutes to look back.
-        """
+        """Return the last `number` due times up to and including `until`. At least that many must exist."""
         reach = 1
         while self.count(until - reach * MINUTE, until) < number:
             reach *= 2
@@ -381,10 +358,7 @@ class LocalTimes(msgspec.Struct, frozen=True):
         return None if local is None else max(at, local - offset - 2 * DAY)
 
     def _spans(self, after: int, until: int) -> Iterator[_Span]:
-        """Yield the ranges of local time in which to look for matches of the cron expression.
-
-        The search covers `after < time <= until`. Each range has a single UTC offset.
-        """
+        """Yield the spans that cover `after < time <= until`."""
         start = after + 1
         end = until + 1
         local_seen_until = max(each.end + each.offset for each in stretches(self.zone, start - DAY, start))
@@ -396,20 +370,14 @@ class LocalTimes(msgspec.Struct, frozen=True):
             local_seen_until = max(local_seen_until, top)
 
     def _gap_skipped_a_match(self, local_seen_until: int, low: int) -> bool:
-        """Return whether a cron schedule must make up for a run that it missed when the clocks went forward.
-
-        For example, if the clocks jump from 02:00 to 03:00, a 02:30 run takes place at 03:00. No extra run is needed if
-        the schedule runs at 03:00 anyway.
-        """
+        """Return whether a run fell into a gap and must be made up. It need not be if a run is due at `low` anyway."""
         if low <= local_seen_until or self.cron.hourly:
             return False
         return self.cron.count(local_seen_until, low) > 0 and self.cron.count(low, low + 1) == 0
 
 
 def _next_offset_change(zone: tzinfo, start: int, end: int) -> int:
-    """Return the time of the zone's first offset change after `start`, to the second, or `end` if there is none
-    earlier.
-    """
+    """Return the time of the zone's first offset change after `start`, to the second, or `end` if that is earlier."""
     offset = offset_at(zone, start)
     while start < end:
         probe = min(start + DAY, end)

@@ -24,21 +24,14 @@ from relet.errors import PayloadError, UsageError
 
 PREFIX = '{ "$encrypted": "relet1.'
 NEED = "encrypted_with="
-"""The prefix of the worker requirement `encrypted_with=FINGERPRINT`, which jobs with encrypted arguments get.
-
-It ensures that only workers that have the matching encryption key take such a job.
-"""
+"""The prefix of the requirement `encrypted_with=FINGERPRINT`, which keeps a job from workers that lack its key."""
 
 _ENVELOPE = re.escape(PREFIX) + r'([0-9a-f]{8})\.([\w=-]+)(?: [0-9a-f]+)*"\}'
 _EMBEDDED_ENVELOPE = r'(\{ "\$encrypted": ")?relet1\.([0-9a-f]{8})\.[\w=-]+(?: [0-9a-f]{32})*(?(1)(?:"\})?)'
 
 
 def envelope(key_id: str, data: str, hashes: Iterable[str] = ()) -> str:
-    """Build the JSON text in which an encrypted value is stored.
-
-    `key_id` is the fingerprint of the encryption key, and `data` is the ciphertext. `hashes` are hashes of job
-    arguments, which keep those arguments searchable.
-    """
+    """Build an envelope from its KEY, DATA and HASH parts."""
     return f'{PREFIX}{key_id}.{" ".join((data, *hashes))}"}}'
 
 
@@ -88,9 +81,7 @@ The encryption keys that follow it are then used only to decrypt existing data.
 
 _KEY = r"[A-Za-z0-9+/_-]{43}=?"
 _FUNCTION = r"[^\W\d][\w.]*:[^\W\d]\w{0,41}"
-"""Matches a `module:function` reference, such as "myapp.secrets:load_keys".
-
-The `keys` setting may name such a function instead of listing the encryption keys.
+"""Matches a `module:function` reference, which the `keys` setting may give instead of the keys themselves.
 
 The function name is limited to 42 characters, because an encryption key has 43. This protects a user who writes
 `name:KEY` by mistake. Relet would otherwise try to import the key, and print it in the error message.

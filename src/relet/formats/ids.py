@@ -56,7 +56,6 @@ class ShortId(NamedTuple):
         return cls(digits, not text.startswith("…"), not text.endswith("…"))
 
     def matches(self, raw: bytes) -> bool:
-        """Return whether this possibly abbreviated id matches the full id `raw`."""
         whole = raw.hex()
         return (self.may_be_start and whole.startswith(self.digits)) or (
             self.may_be_end and whole.endswith(self.digits)

@@ -20,10 +20,7 @@ from relet.formats.field_errors import invalid_value
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _ASCTIME = re.compile(r"[A-Za-z]{3} [A-Za-z]{3} +\d\d? \d\d:\d\d:\d\d \d{4}")
-"""Matches the obsolete asctime form of an HTTP date, such as "Sun Nov 6 08:49:37 1994", which is in UTC.
-
-The HTTP standard still requires recipients to accept this form.
-"""
+"""Matches an HTTP date in UTC such as "Sun Nov 6 08:49:37 1994". Recipients must still accept this obsolete form."""
 
 LAST_AT = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 """The last microsecond of the year 9999, which is the latest time that a datetime can represent."""
@@ -77,7 +74,6 @@ def from_at(at: int) -> datetime:
 
 
 def from_at_or_none(at: int | None) -> datetime | None:
-    """Convert an optional timestamp to a UTC datetime, passing None through."""
     return None if at is None else from_at(at)
 
 
@@ -101,10 +97,7 @@ def span_or_at(when: datetime | Duration, now: int | None = None, *, name: str) 
 
 
 def end_of_wait(when: datetime | Duration, now: int, *, name: str) -> tuple[int, int | None]:
-    """Parse the end of a wait. Return `(microseconds, None)` for a duration, or `(0, timestamp)` for a date.
-
-    Unlike `span_or_at`, this treats a negative duration as zero.
-    """
+    """Parse like `span_or_at`, but treat a negative duration as zero."""
     seconds = when.total_seconds() if isinstance(when, timedelta) else when
     return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, now, name=name)
 

@@ -67,9 +67,7 @@ class Redactor(SecretFinder):
         ]
 
     def _is_secret_argument(self, option: str, word: str) -> bool:
-        """Return whether the command-line argument `word` is a secret, because it follows an option such as
-        `--password`.
-        """
+        """Return whether the argument `word` is a secret, because it follows an option such as `--password`."""
         if not option.startswith("-") or "=" in option or word.startswith("-"):
             return False
         return self.hides(option) and not AUTH_MODE.fullmatch(f"{option} {word}")
@@ -222,9 +220,7 @@ class RedactedError:
         return tuple(map(_frame_of, _FRAME.finditer(self._stack)))
 
     def exception(self) -> BaseException:
-        """Build an exception with the original's class name, frames and causes, a redacted message, and no
-        variables.
-        """
+        """Build an exception with the original's class name, frames and causes, a redacted message, and no locals."""
         if TRACEBACK_HEADER not in self._stack:
             error = _exception_from(self._description)
             if self._stack:

@@ -35,10 +35,7 @@ def unsupported(what: str, reason: str) -> ReletError:
 
 
 def binds_of(session: Session) -> list[Any]:
-    """Return the engines and connections that were passed as `Session(binds=…)`, without duplicates.
-
-    Before SQLAlchemy 2.1, they are available only through a private attribute.
-    """
+    """Return the distinct engines and connections of `Session(binds=…)`, which are private before SQLAlchemy 2.1."""
     binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
     return list(dict.fromkeys(binds.values()))
 
@@ -60,9 +57,7 @@ def pool_limit(engine: Engine) -> int | None:
 
 
 def with_own_pool(engine: Engine) -> Engine:
-    """Return an engine that connects exactly as this one does, with its `connect_args` and events, but shares no
-    connection with it.
-    """
+    """Return an engine with its own pool that connects exactly as this one does, with its `connect_args` and events."""
     from sqlalchemy import Engine
 
     return Engine(engine.pool.recreate(), engine.dialect, engine.url, hide_parameters=True)

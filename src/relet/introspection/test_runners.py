@@ -15,10 +15,7 @@ _PATCHERS = ("_pytest.monkeypatch",)
 """The modules through which a test may set `app.settings`. The code that called them has chosen the store."""
 _RUNNERS = ("unittest", "_pytest")
 _UNITTEST = ("unittest.case", "unittest.suite")
-"""The modules of `unittest` that call user code.
-
-`unittest.case` calls the tests. `unittest.suite` calls the setup and teardown of test classes and modules.
-"""
+"""The modules of `unittest` that call tests (`case`), and the setup and teardown of classes and modules (`suite`)."""
 _UNITTEST_RUNS = frozenset((module, method) for module in _UNITTEST for method in ("run", "debug"))
 _LOADER = "unittest.loader"
 _TEST_CALLERS = (*_UNITTEST, "_pytest.python")

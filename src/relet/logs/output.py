@@ -34,9 +34,7 @@ MAX_QUEUED_LINES = 10_000
 Line = TypeVar("Line")
 
 Gate = Callable[[Callable[[], object]], object]
-"""A wrapper around the writing of one log line. It gets a function that writes the line, and may call, delay or skip
-it.
-"""
+"""A wrapper that gets a function which writes one log line, and may call, delay or skip it."""
 
 
 class TextOutput(Protocol):
@@ -96,9 +94,7 @@ def is_own_record(record: logging.LogRecord) -> bool:
 
 
 def print_at_once() -> None:
-    """Make stdout line-buffered even if it is a file or a pipe, so that output is not lost when the process
-    is killed.
-    """
+    """Make stdout line-buffered even if it is a file or a pipe, so that a killed process loses no output."""
     out: object = sys.stdout
     if isinstance(out, TextIOWrapper):
         cast("TextIOWrapper[Any]", out).reconfigure(line_buffering=True)
@@ -260,11 +256,7 @@ class JsonFormatter(logging.Formatter):
 
 
 def _fields_of(record: logging.LogRecord, context: JobContext) -> dict[str, object]:
-    """Return the fields to print with a log record.
-
-    They come from three places: the running job, the record's `extra` values, and the Relet event that the record
-    reports.
-    """
+    """Return the fields to print with a record, from the running job, the record's `extra` values and its event."""
     extra = {name: value for name, value in vars(record).items() if name not in _NOT_FIELDS}
     return {**context(), **extra, **getattr(record, "relet", {})}
 

@@ -25,10 +25,7 @@ DAY = 24 * HOUR
 FAR_FUTURE = 2**62
 """A time in microseconds that is later than any real one. Adding a duration to it still fits in 64 bits."""
 FAR_PAST = -FAR_FUTURE
-"""A time in microseconds that is earlier than any real one.
-
-Use it as the initial value of a "last done at" time, for something that has never happened.
-"""
+"""A time in microseconds that is earlier than any real one, for something that has never happened."""
 
 Rng = random.Random
 """A random number generator. Code that needs randomness receives one as an argument."""
@@ -53,10 +50,7 @@ class Clock(Protocol):
         ...
 
     def boot(self) -> str:
-        """Return an id that changes whenever the host restarts.
-
-        Readings of the monotonic clock (`steady`) can be compared only if they were taken under the same id.
-        """
+        """Return an id that changes when the host restarts. Only `steady` readings with the same id can be compared."""
         ...
 
 
@@ -99,10 +93,7 @@ class ManualClock:
         self._steady += us
 
     def jump(self, us: int) -> None:
-        """Set the wall clock forward or back by `us` microseconds, as an administrator would.
-
-        The monotonic clock does not change.
-        """
+        """Set only the wall clock forward or back by `us` microseconds, as an administrator would."""
         self._now += us
 
     def reboot(self) -> None:
@@ -150,7 +141,6 @@ class Ids:
         return [_uuid7(tick + n, tail ^ n) for n in range(count)]
 
     def job(self) -> bytes:
-        """Return one new job id."""
         return self.jobs(1)[0]
 
     def session(self) -> bytes:

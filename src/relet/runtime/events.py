@@ -1,7 +1,4 @@
-"""Structured events.
-
-Code reports what happened as an event name with fields, and listeners decide how to log or display it.
-"""
+"""Structured events. Code reports what happened, and listeners decide how to log or display it."""
 
 from __future__ import annotations
 

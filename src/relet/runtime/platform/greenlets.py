@@ -16,7 +16,5 @@ _PATCHED_BEFORE_IMPORT = threads_are_greenlets() and sys.modules["gevent.monkey"
 
 
 def was_patched_too_late() -> bool:
-    """Return whether gevent patched `threading` only after Relet was imported, so that Relet has unpatched locks and
-    queues.
-    """
+    """Return whether gevent patched `threading` after Relet was imported, which leaves unpatched locks and queues."""
     return threads_are_greenlets() and not _PATCHED_BEFORE_IMPORT

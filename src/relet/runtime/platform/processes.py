@@ -1,6 +1,4 @@
-"""Portable helpers for processes: register fork hooks, survive SIGUSR1, dump the stacks at a crash, wait for Ctrl-C,
-and report features that Windows cannot support.
-"""
+"""Portable helpers for fork hooks, signals and crashes, and the refusal of features that Windows cannot support."""
 
 from __future__ import annotations
 
@@ -16,10 +14,7 @@ HAS_POSIX_PROCESSES = hasattr(os, "fork")
 
 
 def refusal(feature: str, alternative: str) -> str:
-    """Return the error message "{feature} is not available on Windows, so {alternative}.", or "" on a POSIX system.
-
-    Call this for features that need `fork` or POSIX signals.
-    """
+    """Return "{feature} is not available on Windows, so {alternative}.", or "" on a system with `fork` and signals."""
     return "" if HAS_POSIX_PROCESSES else f"{feature} is not available on Windows, so {alternative}."
 
 
