@@ -48,11 +48,7 @@ class BudgetRule(msgspec.Struct, frozen=True, omit_defaults=True):
     closes: tuple[str, ...] = ()
     """The queues that are paused, or that refuse new jobs, when the budget is exhausted."""
     limit: str = ""
-    """The name of a concurrency or rate limit (`Limit`) to pause when the budget is used up.
-
-    While that limit is paused, jobs that use it do not start. A per-tenant budget pauses the limit only for the tenant
-    that has used up its budget.
-    """
+    """The `Limit` to pause when the budget is exhausted. A per-tenant budget pauses it only for that tenant."""
     warn: str = "0.8"
     on_exceeded: Action = "pause"
 
@@ -256,12 +252,10 @@ def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_ex
 
 
 def encode_rule(rule: BudgetRule) -> str:
-    """Encode a rule as JSON for the store."""
     return msgspec.json.encode(rule).decode()
 
 
 def decode_rule(text: str) -> BudgetRule:
-    """Decode a rule from its stored JSON."""
     return msgspec.json.decode(text, type=BudgetRule)
 
 

@@ -35,17 +35,11 @@ STEPS = (HOUR, DAY)
 
 TOKENS = "tokens"
 UNPRICED = "unpriced tokens"
-"""The name of the unit that counts AI model tokens for which no price is known.
-
-These tokens are also included in the total of all tokens.
-"""
+"""The unit that counts AI model tokens without a known price. They are included in the total of all tokens too."""
 
 _EXACT = Context(prec=80)
 _LABEL_BYTES = 400
-"""The maximum number of bytes in a name by which costs are grouped, such as a model or tenant name.
-
-The database combines several of these names in one index entry, which has a limited size.
-"""
+"""The maximum size of a name by which costs are grouped. Several such names must fit into one index entry."""
 
 CURRENCY_SIGNS = {"USD": "$", "EUR": "€", "GBP": "£"}
 _PLACES = 4
@@ -82,10 +76,7 @@ def amount_of(kind: str, amount: object) -> str:
 
 
 def total_of(amount: str) -> int | None:
-    """Convert a cost such as "0.25" to an integer in units of 10^-12, the form in which totals are stored.
-
-    Return None if `amount` is not a number from 0 to `MAX_AMOUNT`.
-    """
+    """Convert an amount such as "0.25" to a total. Return None if it is not a number from 0 to `MAX_AMOUNT`."""
     try:
         number = Decimal(amount)
     except InvalidOperation:
@@ -131,10 +122,7 @@ def model_of(details: str | None) -> str:
 
 
 def tenant_of(options: Options) -> str:
-    """Return the tenant that a job's costs are charged to.
-
-    The tenant comes from the option `fair_by` if the job has it, and otherwise from the job's `tenant` tag.
-    """
+    """Return the tenant that a job's costs are charged to, from its option `fair_by` or else from its `tenant` tag."""
     return options.fair if options.fair is not None else label_of(options.tags.get("tenant", ""))
 
 

@@ -60,10 +60,7 @@ class BreakerRule(msgspec.Struct, frozen=True):
         return MINUTE if self.within_us is None else self.within_us
 
     def step(self, now: int) -> int:
-        """Return the index of the time bucket that contains `now`.
-
-        A breaker counts successes and failures per bucket.
-        """
+        """Return the index of the time bucket that contains `now`."""
         return now * STEPS // self.window_us
 
     def __str__(self) -> str:
@@ -156,12 +153,10 @@ def _checked_duration_us(duration: Duration, name: str) -> int:
 
 
 def task_breaker(task: str) -> str:
-    """Return the name of a task's breaker."""
     return TASK + task
 
 
 def queue_breaker(queue: str) -> str:
-    """Return the name of a queue's breaker."""
     return QUEUE + queue
 
 
@@ -197,10 +192,7 @@ class Bucket(NamedTuple):
     passed: int
     failed: int
     streak: int
-    """The number of failures in this time bucket that no success has followed yet.
-
-    The sum over all buckets is the number of failures in a row within the breaker's time window.
-    """
+    """The failures in this bucket that no success has followed. Their sum over all buckets is the failures in a row."""
 
 
 class BreakerFacts(NamedTuple):
@@ -210,14 +202,11 @@ class BreakerFacts(NamedTuple):
     """The current number of consecutive failures."""
     buckets: tuple[Bucket, ...] = ()
     opened_at: int | None = None
-    """The time at which the breaker opened, or None if it is closed. A failed trial call does not change it."""
+    """The time at which the breaker opened, or None if it is closed. A failed probe does not change it."""
     probe_at: int | None = None
-    """The time at which the open breaker begins to allow trial calls.
-
-    None means that the breaker stays open until an operator closes it.
-    """
+    """The time from which the open breaker allows probes. With None, it stays open until an operator closes it."""
     proved: int = 0
-    """The number of trial calls that have succeeded since the breaker opened."""
+    """The number of probes that have succeeded since the breaker opened."""
     trips: int = 0
     """The number of times that the breaker has opened automatically."""
     because: str = ""
@@ -226,13 +215,12 @@ class BreakerFacts(NamedTuple):
     """The error text of the last counted failure."""
 
     def state(self, now: int) -> BreakerState:
-        """Return whether the breaker is closed, open or half-open at time `now`."""
         if self.opened_at is None:
             return BreakerState.CLOSED
         return BreakerState.HALF_OPEN if self.probe_at is not None and self.probe_at <= now else BreakerState.OPEN
 
     def free_probe_slots(self, rule: BreakerRule, in_flight: int, now: int) -> int:
-        """Return how many more trial calls a half-open breaker allows while `in_flight` of them are already running."""
+        """Return how many more probes a half-open breaker allows while `in_flight` of them are already running."""
         if self.state(now) is not BreakerState.HALF_OPEN:
             return 0
         return max(0, rule.probes - self.proved - in_flight)
@@ -241,12 +229,9 @@ class BreakerFacts(NamedTuple):
 def record_outcomes(
     rule: BreakerRule, before: BreakerFacts, outcomes: Iterable[int], now: int, error: str = ""
 ) -> BreakerFacts:
-    """Count a sequence of successes and failures against a circuit breaker, and return its new status.
+    """Count successes and failures, and return the new status. In `outcomes`, 3 is three successes and -2 two failures.
 
-    Each number in `outcomes` stands for several runs in a row: 3 means three successes, and -2 means two failures.
-
-    A breaker that is open or half-open ignores these outcomes, because the runs began before it opened. Only trial
-    calls can close the breaker again.
+    A breaker that is open or half-open ignores these outcomes, because the runs began before it opened.
     """
     after = before
     for count in outcomes:
@@ -314,7 +299,7 @@ def _trip(rule: BreakerRule, status: BreakerFacts, now: int, because: str) -> Br
 
 
 def record_probe(rule: BreakerRule, status: BreakerFacts, passed: bool, now: int, error: str = "") -> BreakerFacts:
-    """Apply the result of a trial call to a half-open breaker. In any other state, return the status unchanged."""
+    """Apply the result of a probe to a half-open breaker. In any other state, return the status unchanged."""
     if status.state(now) is not BreakerState.HALF_OPEN:
         return status
     if not passed:
@@ -325,11 +310,7 @@ def record_probe(rule: BreakerRule, status: BreakerFacts, passed: bool, now: int
 
 
 def force_open(status: BreakerFacts, now: int, probe_at: int | None, because: str) -> BreakerFacts:
-    """Open the circuit breaker at an operator's request, and return its new status.
-
-    The breaker begins to allow trial calls at the time `probe_at`. With None, it stays open until it is closed
-    manually.
-    """
+    """Return the status of the breaker after an operator has opened it. See `BreakerFacts.probe_at`."""
     return status._replace(
         buckets=(), opened_at=now, probe_at=probe_at, proved=0, because=_storable_text(because), error=""
     )
@@ -345,34 +326,24 @@ def _storable_text(error: str) -> str:
 
 
 def encode_rule(rule: BreakerRule) -> str:
-    """Encode a rule as JSON for the store."""
     return msgspec.json.encode(rule).decode()
 
 
 def decode_rule(text: str) -> BreakerRule:
-    """Decode a rule from its stored JSON."""
     return msgspec.json.decode(text, type=BreakerRule)
 
 
 def encode_buckets(buckets: Sequence[Bucket]) -> str:
-    """Encode a circuit breaker's recent successes and failures as JSON, with one list per time interval.
-
-    Each list holds the fields of a `Bucket`: `[step, passed, failed, streak]`.
-    """
+    """Encode buckets as JSON, each as the list `[step, passed, failed, streak]`."""
     return msgspec.json.encode(buckets).decode()
 
 
 def decode_buckets(text: str) -> tuple[Bucket, ...]:
-    """Decode the time buckets of a breaker's sliding window from their stored JSON."""
     return msgspec.json.decode(text, type=tuple[Bucket, ...])
 
 
 def wait_us(rule: BreakerRule, status: BreakerFacts, now: int) -> int:
-    """Return how long to wait before retrying a call that the circuit breaker refused.
-
-    The wait lasts until the breaker allows trial calls. If trial calls are already running, the wait is about a tenth
-    of the breaker's cool-down period.
-    """
+    """Return how long a refused call should wait: until `probe_at`, but at least about a tenth of the cool-down."""
     if status.probe_at is None:
         return rule.cool_us
     tenth = max(SECOND, rule.cool_us // 10)

@@ -22,17 +22,11 @@ ARGS = "args."
 CUSTOMER_ARGUMENTS = tuple(
     name + end for name in ("customer", "tenant", "account", "organization", "org", "client") for end in ("", "_id")
 )
-"""The argument names, such as `customer_id`, that identify a job's customer if the job has no tenant.
-
-The first name that occurs in the job's arguments is used.
-"""
+"""The argument names that identify a job's customer if the job has no tenant. The first that the job has is used."""
 HOLD = "hold:"
-"""The prefix of the database key that records that a customer's jobs are paused or throttled."""
+"""The prefix of the name under which a hold is stored."""
 PARKED_US = DAY
-"""How long a job is postponed when its customer is paused or throttled.
-
-If the pause or throttle ends sooner, the job is woken early. If it lasts longer, the job is postponed again.
-"""
+"""How long a hold postpones a job at a time. The job is woken early if the hold ends sooner."""
 
 
 def checked_field(field: str) -> str:
@@ -108,11 +102,7 @@ _ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
 
 
 class CustomerHold(NamedTuple):
-    """An operator's pause or throttle of one customer's jobs.
-
-    It applies to the jobs in which `field` (such as `tenant` or `args.user.id`) equals `value`. These jobs do not start
-    at all, or start no faster than `rate`.
-    """
+    """An operator's hold on the jobs in which `field`, such as `tenant` or `args.user.id`, equals `value`."""
 
     name: str
     field: str
@@ -127,24 +117,18 @@ class CustomerHold(NamedTuple):
     """The time at which the throttle allows the customer's next job to start."""
 
     def is_active(self, now: int) -> bool:
-        """Return whether the pause or throttle is still in effect at time `now`."""
         return self.until_at is None or now < self.until_at
 
     @property
     def ticket(self) -> str:
-        """The id of this throttle (a rate limit on one customer's jobs).
+        """The id that this throttle saves on a job that it lets through, so that the job is not throttled twice.
 
-        When the throttle lets a job through, this id is saved on the job, so that the job is not throttled twice. The
-        id contains the time at which the throttle was set. So if an operator changes the throttle, its id changes, and
-        the job has to pass it again.
+        The id contains the time at which the throttle was set, so the job has to pass a changed throttle again.
         """
         return f"{self.name}@{self.created_at}"
 
     def blocks_job(self, args: str, options: str | None) -> bool:
-        """Return whether the job must wait because this customer is paused or throttled.
-
-        Customer ids are compared by hash, because the stored id (`self.value`) may be encrypted.
-        """
+        """Return whether the job must wait. Customers are compared by hash, because `self.value` may be encrypted."""
         return (
             hold_name(self.field, field_value(self.field, args, options)) == self.name
             and self.ticket not in options_of(options).admitted
@@ -152,19 +136,13 @@ class CustomerHold(NamedTuple):
 
     @property
     def outcome(self) -> Outcome:
-        """The run outcome that postpones a job because its customer is paused or throttled.
-
-        It does not count as an attempt.
-        """
+        """The outcome that postpones a held job. It does not count as an attempt."""
         why = f"its customer is {'throttled' if self.rate else 'paused'}"
         return Outcome(Ended.SNOOZE, error=why, delay_us=PARKED_US, breaker=self.name, started=False)
 
 
 def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple[Claim, ...]:
-    """Return all of the jobs that a worker has claimed, marking those whose customer is paused or throttled.
-
-    The mark is `Claim.hold`, which makes the worker postpone the job instead of running it.
-    """
+    """Return all of the claims, with `Claim.hold` set on the held ones so that the worker postpones them."""
     by_name = {hold.name: hold for hold in holds}
     if not by_name:
         return tuple(claims)
@@ -181,10 +159,9 @@ def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple
 
 
 def hold_name(field: str, value: str) -> str:
-    """Return the name under which a customer's pause or throttle is stored.
+    """Return the stored name of a customer's hold, which contains a hash of `field` and `value`.
 
-    `field` and `value` identify the customer, and the name contains their hash. Pauses and throttles get the same name,
-    so a customer can have only one of them at a time.
+    Pauses and throttles get the same name, so a customer can have only one of them at a time.
     """
     from hashlib import blake2b
 

@@ -71,16 +71,12 @@ class Rate(NamedTuple):
         return f"{self.units}/{_NAME_BY_WINDOW.get(self.window_us) or exact_us(self.window_us)}"
 
     def step(self, now: int) -> int:
-        """Return the index of the time bucket that contains `now`. A rate limit counts job starts per bucket."""
+        """Return the index of the time bucket that contains `now`."""
         return now * STEPS // self.window_us
 
 
 class LimitTally(NamedTuple):
-    """The number of units that jobs have used from a rate limit during one time bucket.
-
-    A limit can have several rates, such as 5/s and 100/min. `window_us`, the length of the rate's window, says which of
-    them this count belongs to.
-    """
+    """The units used in one time bucket. `window_us` says to which of a limit's rates the count belongs."""
 
     window_us: int
     step: int
@@ -110,10 +106,7 @@ class QueueRule(NamedTuple):
 
 
 class LimitCapacity(NamedTuple):
-    """How many more jobs of a queue may start now.
-
-    `slots` is the number that its concurrency limits allow, and `units` is the number that its rate limits allow.
-    """
+    """How many more jobs of a queue may start now, by its concurrency limits (`slots`) and by its rates (`units`)."""
 
     slots: int
     units: int
@@ -131,7 +124,6 @@ class QueueLimit(NamedTuple):
 
     rule: QueueRule
     running: int
-    """The number of running jobs in the queue."""
     by_session: dict[bytes, int]
     """The number of the queue's jobs that each worker is running, by worker id."""
     used: tuple[int, ...]
@@ -258,7 +250,6 @@ def encode_rates(rates: Sequence[Rate]) -> str:
 
 
 def decode_rates(text: str) -> tuple[Rate, ...]:
-    """Decode rates from their stored JSON."""
     return tuple(Rate(int(units), int(window_us)) for units, window_us in msgspec.json.decode(text))
 
 
@@ -382,10 +373,10 @@ def tenant_of(text: str) -> str:
 
 
 GateKey = tuple[str, str]
-"""The name of a limit and the key for which it is counted, such as a customer id."""
+"""The name of a limit and the key for which it is counted."""
 
 LimitRequest = tuple[str, str, int]
-"""How much of a concurrency or rate limit a job needs, as (limit name, key such as a customer id, units)."""
+"""How much of a limit a job needs, as (limit name, key, units)."""
 
 PRIORITY_LEVEL_US = 365 * DAY
 """The distance between the positions of two priority levels. It is far longer than any job waits for a limit."""
@@ -408,10 +399,9 @@ OVERTAKES_PER_TURN = 15
 MAX_LEVELS_COMPARED = 8
 
 BUSY_US = 50 * MS
-"""How long to wait before trying again to make a job ready, if another transaction has locked the job's row.
+"""How long to wait before trying again to let a job through, if another transaction has locked the job's row.
 
-This applies to jobs that were waiting for a concurrency or rate limit. The other transaction may belong to the user's
-application, and can stay open for a long time.
+That transaction may belong to the user's application, and can stay open for a long time.
 """
 
 FOREVER = FAR_FUTURE
@@ -419,7 +409,7 @@ FOREVER = FAR_FUTURE
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A job that cannot start until all of its concurrency and rate limits have room for it."""
+    """A job that cannot start until all of its limits have room for it."""
 
     order: tuple[int, bytes]
     """The job's sort key while it waits for a limit: its `waiting_position`, then its id."""
@@ -433,10 +423,7 @@ class Candidate(msgspec.Struct, frozen=True):
     at: GateKey | None = None
     """The name and key of the limit for which the job is currently waiting, if any."""
     resumes: bool = False
-    """Whether the job is a flow (a resumable task) that is continuing after a wait.
-
-    Rate limits do not apply to such a job, but concurrency limits do.
-    """
+    """Whether the job is a flow that continues after a wait. Concurrency limits apply to it, but rates do not."""
     rank: int = 0
     """The negated priority."""
 
@@ -445,15 +432,12 @@ class Candidate(msgspec.Struct, frozen=True):
         return self.order[1]
 
     def units_at(self, key: GateKey) -> int:
-        """Return how much of a rate limit's allowance this job uses, 1 by default. `key` identifies the rate limit."""
+        """Return how many units this job uses from the rates of the limit `key`, 1 by default."""
         return next((units for name, limit_key, units in self.asked if (name, limit_key) == key), 1)
 
 
 def waiting_position(rank: int, since: int) -> int:
-    """Return the sort key of a job that waits for a concurrency or rate limit. The lowest key starts first.
-
-    Jobs are sorted by `rank`, the negated priority, and then by the time `since` at which they began to wait.
-    """
+    """Return the position of a job of this `rank` that began to wait at `since`. The lowest position starts first."""
     return since - NORMAL_HEAD_START_US + (rank + NORMAL) * PRIORITY_LEVEL_US
 
 
@@ -468,11 +452,7 @@ def level_starts(overtaking_rank: int, last_rank: int, now: int) -> list[int]:
 
 
 def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
-    """Sort a job's concurrency and rate limits into locking order: by name, then by key (such as a customer id).
-
-    Each entry is (name, key, units of capacity that the job uses). Duplicates are merged, and the larger number of
-    units wins.
-    """
+    """Sort a job's limits into locking order, by name and then by key. Of duplicates, the largest is kept."""
     weights: dict[GateKey, int] = {}
     for name, key, units in gates:
         weights[name, key] = max(units, weights.get((name, key), 0))
@@ -480,7 +460,7 @@ def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
 
 
 class KeyedLimit(msgspec.Struct):
-    """The current usage of one concurrency or rate limit for one key, such as one customer."""
+    """The current usage of one limit for one key."""
 
     key: GateKey
     rule: QueueRule
@@ -496,9 +476,9 @@ class KeyedLimit(msgspec.Struct):
     in the current batch.
     """
     head: Candidate | None = None
-    """The first of the jobs that must keep waiting for this concurrency or rate limit, or None if there is none."""
+    """The first of the jobs that must keep waiting for this limit, or None if there is none."""
     more: bool = False
-    """True if the concurrency or rate limit may let more jobs start, and must be checked again at once."""
+    """Whether the limit may let more jobs start, and must be checked again at once."""
     busy: bool = False
     """Whether another database transaction has locked one of the jobs that wait for this limit."""
     _used: dict[int, int] = msgspec.field(default_factory=dict[int, int])
@@ -508,7 +488,6 @@ class KeyedLimit(msgspec.Struct):
 
     @property
     def paused(self) -> bool:
-        """Whether this concurrency or rate limit is paused, so that no job may start even if there is capacity."""
         return self.paused_until is not None and self.paused_until > self.now
 
     def fits(self, units: int) -> bool:
@@ -524,11 +503,7 @@ class KeyedLimit(msgspec.Struct):
         )
 
     def admits(self, candidate: Candidate) -> bool:
-        """Return whether this concurrency or rate limit allows the job to run.
-
-        The limit must have room for the job, and no job may be waiting ahead of it. Call this for each waiting job in
-        turn, from first to last.
-        """
+        """Return whether there is room for the job, and no job waits ahead of it. Call this for the jobs in order."""
         first = self.head is None and (self.behind is None or candidate.order < self.behind.order)
         return first and self.fits(candidate.units_at(self.key))
 
@@ -540,16 +515,12 @@ class KeyedLimit(msgspec.Struct):
             self.tallies.append(LimitTally(rate.window_us, rate.step(self.now), weight(rate, units)))
 
     def add_waiter(self, candidate: Candidate) -> None:
-        """Update `head`, the first job waiting for this concurrency or rate limit, if `candidate` is ahead of it."""
+        """Make `candidate` the `head` if it is ahead of the present one."""
         if self.head is None or candidate.order < self.head.order:
             self.head = candidate
 
     def finish_round(self) -> None:
-        """Decide whether more of the jobs that wait for this limit can start, after a batch of them has been checked.
-
-        This sets `self.head` to the first job that is still waiting. If the limit has room for that job, it also sets
-        `self.more`, which tells the caller to check the next batch at once.
-        """
+        """After a batch of jobs has been checked, update `head`, and set `more` if the limit has room for that job."""
         if self.behind is not None and (self.head is None or self.behind.order < self.head.order):
             self.head = self.behind
         if self.head is not None and self.fits(self.head.units_at(self.key)):
@@ -570,10 +541,7 @@ class KeyedLimit(msgspec.Struct):
 
     @property
     def next_at(self) -> int | None:
-        """The time at which to check again whether this limit can admit its waiting jobs.
-
-        A job that finishes and frees a concurrency slot may trigger the check earlier.
-        """
+        """The time at which to check the waiting jobs again. A job that frees a slot may trigger the check earlier."""
         if self.more:
             return self.now
         if self.busy:
@@ -592,10 +560,7 @@ class KeyedLimit(msgspec.Struct):
 
 
 def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
-    """Let a flow that resumes after a wait go ahead of the jobs that wait for a rate limit.
-
-    Such a flow is exempt from rate limits, so those jobs must not hold it up. Any other job is returned unchanged.
-    """
+    """Put a resuming flow ahead of the jobs that wait for a rate, from which it is exempt. Other jobs are unchanged."""
     keys = ((name, key) for name, key, _ in candidate.asked)
     if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):
         return candidate
@@ -603,34 +568,21 @@ def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit])
 
 
 def weight(rate: Rate, units: int) -> int:
-    """Return how many units a job uses from a rate limit, which is at most the limit's allowance for one window.
-
-    Without this cap, a job that asks for more than the allowance would wait forever.
-    """
+    """Return the units that a job uses from a rate. They are capped at its allowance, or the job would wait forever."""
     return min(units, rate.units)
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """The result of checking jobs against their concurrency and rate limits.
-
-    Jobs in `passed` may start. Jobs in `requeued` were waiting for one limit and are now blocked by another. Jobs in
-    `deferred` are not due yet.
-    """
+    """The result of checking jobs against their limits. The `passed` jobs may start, and the `deferred` are not due."""
 
     passed: list[Candidate]
     requeued: list[tuple[Candidate, GateKey]]
-    """The jobs that were waiting for one concurrency or rate limit, and must now wait for another.
-
-    Each item holds the job and the new limit's (name, key).
-    """
+    """The jobs that were waiting for one limit and must now wait for another, each with that new limit."""
     deferred: list[Candidate]
 
 
 def decide(candidates: Iterable[Candidate], gates: Mapping[GateKey, KeyedLimit]) -> Decision:
-    """Let waiting jobs through their concurrency and rate limits, in order, as long as the limits have room.
-
-    `gates` holds the current usage of each limit, and is updated in place.
-    """
+    """Let waiting jobs through their limits, in order, as long as these have room. `gates` is updated in place."""
     decision = Decision([], [], [])
     for candidate in sorted(candidates, key=lambda candidate: candidate.order):
         requested: Sequence[tuple[KeyedLimit | None, int]] = [
@@ -660,11 +612,10 @@ def _admit_or_queue(candidate: Candidate, requested: Sequence[tuple[KeyedLimit, 
 
 
 def _postpone(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> None:
-    """Leave a job on a limit's waiting list for now, and request that the list be checked again right away.
+    """Leave a job waiting for now, and request that its waiting list be checked again right away.
 
-    A job can have several concurrency and rate limits, and may start only if the current transaction has locked all of
-    them. This function handles a job for which one of those locks is missing. That happens, for example, if the job has
-    only just reached the front of the list.
+    A job may start only if the current transaction has locked all of its limits. One of those locks can be missing, for
+    example if the job has only just reached the front of the list.
     """
     if candidate.at is not None and candidate.at in gates:
         gates[candidate.at].add_waiter(candidate)

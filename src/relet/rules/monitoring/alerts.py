@@ -25,10 +25,7 @@ CONFIRM_US = 30 * SECOND
 """How long the checks must keep finding a problem before its alert is sent, so that no single reading sends one."""
 RECOVER_AFTER_US = MINUTE
 RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
-"""How long a flapping problem must stay away before it is reported as resolved.
-
-A problem is flapping if it came back within an hour of being resolved.
-"""
+"""How long a problem must stay away to count as resolved, if it came back within an hour of being resolved."""
 MAX_ALERTS_PER_HOUR = 20
 """The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
 MAX_UNSENT = 200
@@ -79,11 +76,7 @@ class AlertState(msgspec.Struct):
     """The problems for which no alert has been sent yet, as {problem key: time when it was first seen}."""
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
-    """When each problem was last reported as resolved, by problem key.
-
-    This detects flapping. If a problem comes back soon, it must stay away longer before it is reported as resolved
-    again.
-    """
+    """When each problem was last reported as resolved, by problem key. See `RECOVER_FLAPPING_AFTER_US`."""
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
     unsent: list[Alert] = []
@@ -200,10 +193,7 @@ class Destination(msgspec.Struct, frozen=True):
         return ", ".join(self.recipients) or urlsplit(self.url).hostname or ""
 
     def without_secrets(self, text: str) -> str:
-        """Mask this alert destination's secrets in `text`, which is a reply from a service such as Slack.
-
-        Such a reply may quote the request, including its credentials.
-        """
+        """Mask this destination's secrets in a service's reply, which may quote the request."""
         parts = urlsplit(self.url)
         in_path = re.findall(r"[^/?&=]{12,}", f"{parts.path}?{parts.query}")
         for secret in filter(None, (self.routing_key, unquote(parts.password or ""), *in_path)):
@@ -238,10 +228,7 @@ def destination_of(kind: ChannelKind, secret: str, to: Sequence[str], sender: st
 
 
 def checked_dashboard(url: str) -> str:
-    """Validate and return the base URL of Relet's dashboard, to which alerts link.
-
-    If the user gave the URL of the dashboard's overview page instead, the page's path is removed.
-    """
+    """Validate and return the dashboard's base URL, to which alerts link. The path of the overview page is removed."""
     return _checked_url("dashboard address", url.strip()).partition("?")[0].rstrip("/").removesuffix(OVERVIEW_PATH)
 
 

@@ -20,10 +20,7 @@ LINE_CHARS = 300
 """The number of characters of an error's first line that are compared when failures are grouped by cause."""
 
 _SHORT_CHARS = 400
-"""An error text longer than this is cut to its first line before it is used as a cache key for grouping failures.
-
-Shorter texts are used as they are, because cutting them would cost more time than it saves.
-"""
+"""A longer error is cut to its first line for use as a cache key. Cutting a shorter one costs more than it saves."""
 
 UNREADABLE = "[encrypted]"
 """The text shown for an error that this process cannot decrypt. All such errors of a task are grouped together."""
@@ -63,24 +60,21 @@ def _first_line(error: str) -> str:
 
 @lru_cache(maxsize=20_000)
 def _cached_key(task: str, error: str) -> str:
-    """Hash the task name and the error's first line, ignoring ids, numbers and quoted text in that line.
-
-    Results are cached, because every listing of failures groups the same errors again.
-    """
+    """Compute a `cause_key`. Results are cached, because every listing of failures groups the same errors again."""
     from hashlib import blake2b
 
     return blake2b(f"{task}\0{mask_error(_first_line(error))}".encode(), digest_size=8).hexdigest()
 
 
 class Cause(msgspec.Struct):
-    """A group of similar failures: the same task, and the same first error line apart from ids and other values."""
+    """A group of failures with the same cause."""
 
     key: str
     task: str
     line: str
     """The first line of the error, with quoted text, ids and numbers replaced by placeholders."""
     jobs: list[bytes] = msgspec.field(default_factory=list[bytes])
-    """The ids of all jobs in this group of similar failures, newest first."""
+    """The ids of all jobs with this cause, newest first."""
     times: list[int] = msgspec.field(default_factory=list[int])
     """The time of each failure, in the same order as `jobs`."""
     message: str = ""
@@ -88,39 +82,29 @@ class Cause(msgspec.Struct):
 
     @property
     def first_at(self) -> int:
-        """The time of the first failure."""
         return min(self.times)
 
     @property
     def last_at(self) -> int:
-        """The time of the most recent failure."""
         return max(self.times)
 
 
 class CauseHistory(msgspec.Struct, frozen=True):
-    """The stored history of a group of similar failures, which have the same task and a similar error.
-
-    The history is kept even after the failed jobs have been deleted.
-    """
+    """The stored history of a cause, which is kept even after the failed jobs have been deleted."""
 
     key: str
     first_at: int
     last_at: int
     returned_at: int | None = None
-    """The time at which this error last reappeared, after all earlier jobs with the error had been dealt with."""
+    """The time at which the cause last came back after all of its earlier failures had been resolved."""
     note: str = ""
     noted_by: str = ""
 
 
 def update_history(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
-    """Return the updated record of when an error first occurred, last occurred and came back.
+    """Return the history of a cause, updated with its unresolved failures. `known` is None for a new cause.
 
-    An error "comes back" when it occurs again after all its earlier failures were resolved.
-
-    - `known`: the error's record so far, or None if the error is new.
-    - `cause`: the unresolved failures that have this error.
-    - `complete`: True if `cause` includes every such failure. Only then can this function tell that the error has come
-      back.
+    `complete` says that `cause` includes every such failure. Only then can this tell that the cause has come back.
     """
     if known is None:
         return CauseHistory(cause.key, cause.first_at, cause.last_at)

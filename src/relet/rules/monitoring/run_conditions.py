@@ -1,7 +1,4 @@
-"""Snapshots of the conditions that decide whether a job can run: pauses, leases and workers.
-
-This module does no I/O.
-"""
+"""Snapshots of the conditions that decide whether a job can run: pauses, leases and workers."""
 
 from __future__ import annotations
 
@@ -42,10 +39,7 @@ class ClaimLease(msgspec.Struct, frozen=True):
 
 
 def serves(queues: Collection[str], queue: str) -> bool:
-    """Return whether a worker that is configured with the list `queues` takes jobs from `queue`.
-
-    The worker takes jobs from all queues if the list is empty or contains "*".
-    """
+    """Return whether a worker with these `queues` takes jobs from `queue`. An empty list or "*" means all queues."""
     return not queues or queue in queues or "*" in queues
 
 
@@ -59,17 +53,11 @@ class LiveWorker(msgspec.Struct, frozen=True):
     slots: int
     held: int
     tier: int = 0
-    """Makes this a fallback worker if it is above 0.
-
-    A worker of tier 0 takes jobs at once. A worker of a higher tier takes only jobs that have already waited a while.
-    """
+    """Above 0, this is a fallback worker, which takes only jobs that have already waited a while."""
     verb: str = ""
     """The command that an operator has sent to the worker: "drain", "stop", or an empty string if there is none."""
     of_queue: int = 0
-    """The number of jobs that this worker is running from the queue for which this snapshot was taken.
-
-    These jobs count against that queue's concurrency limit.
-    """
+    """The number of this worker's running jobs that count against the concurrency limit of the snapshot's queue."""
     seat: str = ""
     holder: str = ""
     """The name of the active worker in this worker's failover group.
@@ -82,7 +70,6 @@ class LiveWorker(msgspec.Struct, frozen=True):
     """
 
     def serves(self, queue: str) -> bool:
-        """Return whether the worker takes jobs from this queue."""
         return serves(self.queues, queue)
 
     def can_run(self, task: str, queue: str, needs: Iterable[str]) -> bool:

@@ -45,18 +45,12 @@ ERRORS = (RunResult.FAILED, RunResult.DEAD)
 """The results that count as errors."""
 
 EXCUSED = frozenset({Ended.REJECT, Ended.RETRY_LATER})
-"""The failures that a task raises on purpose, because its data is unusable or a service is busy.
-
-They do not make a queue or a worker count as unhealthy.
-"""
+"""The failures that a task raises on purpose, for bad data or a busy service. They do not count against health."""
 
 OUTCOMES = len(RunResult)
 WAIT_US = OUTCOMES
 RUN_US = OUTCOMES + 1
-"""The index of the total run time in a row of statistics counters.
-
-`WAIT_US` is the index of the total time that jobs waited in the queue.
-"""
+"""The indexes of the total run time (`RUN_US`) and the total wait in the queue (`WAIT_US`)."""
 WAIT = OUTCOMES + 2
 RUN = OUTCOMES + 2 + BUCKETS
 """The start indexes of two histograms in a row of statistics: `WAIT` for queue wait times, `RUN` for run times."""
@@ -76,10 +70,9 @@ EXPIRED_INDEX = COLUMNS.index("expired")
 """The position of the counter for expired jobs, which also count as cancelled."""
 WAIT_MAX = EXPIRED_INDEX + 1
 RUN_MAX = EXPIRED_INDEX + 2
-"""The index of the longest run time in a row of statistics counters.
+"""The indexes of the longest run time (`RUN_MAX`) and the longest wait in the queue (`WAIT_MAX`).
 
-`WAIT_MAX` is the index of the longest wait in the queue. Both come last in the row, because merging rows takes their
-maximum instead of their sum.
+Both come last in the row, because merging rows takes their maximum instead of their sum.
 """
 
 _COUNTER_INDEXES = {result: index for index, result in enumerate(RunResult)}
@@ -99,7 +92,6 @@ def classify_run(ended: Ended, to: State) -> RunResult:
 
 
 def counter_index(result: RunResult) -> int:
-    """Return the index of a result's counter in a statistics row."""
     return _COUNTER_INDEXES[result]
 
 
@@ -118,7 +110,6 @@ class DurationHistogram(msgspec.Struct, frozen=True):
 
     @property
     def count(self) -> int:
-        """The number of durations in the histogram."""
         return sum(self.buckets)
 
     @property

@@ -91,13 +91,10 @@ def format_search(clauses: Iterable[Clause]) -> str:
 
 
 def parse_view(line: str) -> tuple[Clause, ...]:
-    """Parse the query of a saved job search (a "view").
+    """Parse a saved search (a "view") like `parse_search`, but read free text such as `card declined` as one phrase.
 
-    The only difference from `parse_search` is free text. Here, `card declined` matches that exact phrase instead of
-    each word separately, unless the query contains `AND` or `OR`.
-
-    This is for compatibility. Earlier releases treated free text as a phrase, and a search that was saved then must not
-    match more jobs after an upgrade.
+    That does not apply if the query contains `AND` or `OR`. Earlier releases treated free text as a phrase, and a
+    search that was saved then must not match more jobs after an upgrade.
     """
     tokens = list(TOKEN.finditer(line))
     filters: list[str] = []
@@ -147,10 +144,7 @@ def _is_list(field: str, value: str) -> bool:
 
 
 def _terms(tokens: list[re.Match[str]]) -> Iterator[tuple[Term, bool]]:
-    """Parse the tokens of a search query, and yield (term, whether OR joins it to the previous term).
-
-    The tokens are removed from the list as they are parsed.
-    """
+    """Consume the tokens of a search, and yield (term, whether OR joins it to the previous term)."""
     operators: set[str] = set()
     while tokens:
         token = tokens.pop(0)

@@ -32,10 +32,7 @@ MIN_OUTAGE_US = 15 * SECOND
 
 
 def display_reason(stored: str) -> str:
-    """Turn the stored reason why a queue was not being processed into clearer text for display.
-
-    The stored text itself cannot be reworded, because code compares it.
-    """
+    """Reword an outage's stored reason for display. The stored text itself cannot change, because code compares it."""
     return f"{stored.removesuffix(UNEXPLAINED)}, no reason given" if stored.endswith(UNEXPLAINED) else stored
 
 
@@ -82,10 +79,7 @@ class Uptime(NamedTuple):
     since_at: int
     """The time at which the period began, or at which outage monitoring began if that is later."""
     paused_us: int
-    """The time for which the queue was in a planned pause, which does not count as downtime.
-
-    A pause is planned if the operator gave a reason or an end time.
-    """
+    """The time for which the queue was in a `planned` outage, which does not count as downtime."""
 
     @property
     def part(self) -> float | None:
@@ -179,10 +173,7 @@ class OutageChange(NamedTuple):
 def outage_change(
     open_outage: Outage | None, pause: Outage | None, detected: Outage | None, back_at: int | None, now: int
 ) -> OutageChange:
-    """Compare a queue's recorded outage with its current state, and decide whether an outage has ended or begun.
-
-    An outage is a period in which the queue's jobs are not processed. One outage can end as another begins, for example
-    when a pause ends but no worker is running.
+    """Decide whether an outage has ended or begun. Both can happen at once, as when a pause ends without a worker.
 
     - `open_outage`: the outage that was ongoing at the last check, or None.
     - `pause`: the outage to record if the queue is paused now, or None.

@@ -16,10 +16,7 @@ from relet.rules.schedules.schedule import Mode, Schedule
 from relet.runtime.clock import SECOND
 
 RECHECK_DELAY_US = SECOND
-"""How long to wait before checking again whether an always-running task (`continuous=True`) must be restarted.
-
-The delay prevents a busy loop if the task's jobs end immediately.
-"""
+"""How soon a continuous task is checked again. The delay prevents a busy loop if its jobs end immediately."""
 
 
 MAX_BACKFILL_SCAN = 10_000
@@ -58,20 +55,11 @@ class ScheduleFacts(NamedTuple):
     Backfill jobs, which a user requested for past due times, are not counted.
     """
     unmet: bool = False
-    """Whether the schedule must wait for another schedule that it depends on.
-
-    That is the case if the other schedule has not succeeded since this one last created a job.
-    """
+    """Whether a schedule that this one depends on has not succeeded since this one last created a job."""
     closed: bool = False
     """Whether the schedule's queue refuses new jobs."""
     taken: frozenset[int] = frozenset()
-    """The scheduled times for which a job already exists, so that the schedule must not create a second one.
-
-    This happens in two cases:
-
-    - A user has already requested the job for that time, with a backfill.
-    - The clock was set back, so the same scheduled time arrives again.
-    """
+    """The due times that already have a job, because a user has backfilled them or the clock was set back."""
 
 
 class FiringPlan(NamedTuple):
@@ -121,13 +109,10 @@ def progress_from_now(schedule: Schedule, now: int) -> ScheduleProgress:
 def progress_after_change(
     before: Schedule, progress: ScheduleProgress, schedule: Schedule, now: int
 ) -> ScheduleProgress:
-    """Return when a schedule should next create jobs, after its definition has changed from `before` to `schedule`.
+    """Return the progress of a schedule whose definition has changed from `before` to `schedule`.
 
-    If the run times have not changed, `progress` is returned unchanged. Otherwise the new run times apply from `now`
-    on.
-
-    The schedule may have had overdue runs at the time of the change. Only the latest overdue run still gets a job,
-    which uses the new definition. The earlier ones count as missed.
+    If the due times have changed, the new ones apply from `now` on. Of the runs that were overdue at the change, only
+    the latest still gets a job, which uses the new definition. The earlier ones count as missed.
     """
     if schedule.rule is None or before.rule is None or schedule.mode is Mode.CONTINUOUS:
         return progress_from_now(schedule, now)
@@ -232,11 +217,7 @@ def _find_due_times(
 
 
 def _count_misses_in_future(rule: Recurrence, progress: ScheduleProgress, facts: ScheduleFacts) -> int:
-    """Count the runs that were recorded as missed, but whose times are now in the future because the clock was set
-    back.
-
-    The schedule may still start these runs, so they should no longer count as missed.
-    """
+    """Count the missed runs that may still start, because the clock was set back to before their times."""
     since = max(facts.now, progress.previous_at or 0)
     until = progress.settled_until
     if since >= until:
@@ -250,9 +231,7 @@ def _count_misses_in_future(rule: Recurrence, progress: ScheduleProgress, facts:
 def _apply_overlap_policy(
     schedule: Schedule, fire: tuple[int, ...], advanced: ScheduleProgress, facts: ScheduleFacts, *, catching_up: bool
 ) -> FiringPlan:
-    """Decide which due runs of a schedule get a job, and which are skipped because an earlier run is unfinished.
-
-    `fire` lists the times of the due runs. Normally the schedule's `overlap` option decides.
+    """Decide by the option `overlap` which due times in `fire` are skipped because an earlier run is unfinished.
 
     `catching_up` means that the runs are overdue, because no worker checked the schedule in time. Overdue runs may wait
     for the unfinished run, even with `overlap="skip"`.

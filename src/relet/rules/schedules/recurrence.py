@@ -21,10 +21,7 @@ Catchup = Literal["skip", "latest"] | int
 
 MAX_CATCHUP = 1_000
 ON_TIME_US = MINUTE
-"""A schedule's run may be this late and still count as on time.
-
-Its job is then created even if the schedule is configured to skip missed runs.
-"""
+"""A run may be this late and still count as on time, so that it gets a job even if missed runs are skipped."""
 
 _EXAMPLES = 'every="5m" or cron="30 9 * * mon-fri"'
 _UNITS = ((DAY, "day"), (HOUR, "hour"), (MINUTE, "minute"), (SECOND, "second"), (MS, "millisecond"), (1, "microsecond"))
@@ -159,9 +156,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return due_at + int.from_bytes(drawn, "big") % (self.jitter_us + 1)
 
     def describe(self) -> str:
-        """Describe the rule in English, for example "every 5 minutes" or "at 09:30 on Monday to Friday,
-        Europe/Oslo".
-        """
+        """Describe the rule in English, as in "every 5 minutes" or "at 09:30 on Monday to Friday, Europe/Oslo"."""
         return f"{parse(self.cron).explain()}, {self.tz}" if self.cron else f"every {_spell_out(self.every_us)}"
 
     def _times(self) -> LocalTimes | Interval:
@@ -191,7 +186,6 @@ class Interval(msgspec.Struct, frozen=True):
     anchor_at: int
 
     def next_after(self, at: int) -> int | None:
-        """Return the first due time after `at`."""
         due_at = self.anchor_at + self._count_up_to(at) * self.every_us
         return due_at if due_at <= LAST_AT else None
 

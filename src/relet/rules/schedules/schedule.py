@@ -70,10 +70,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     queue: str = "default"
     priority: int = 1
     options: Options = Options()
-    """The options of each job that the schedule creates.
-
-    When a job is created, the time at which it was due is added to these options (the field `fire`).
-    """
+    """The options of each job that the schedule creates. The job's due time is added to them as `fire`."""
     needs: tuple[str, ...] = ()
     rule: Recurrence | None = None
     """The interval or cron expression that says when the schedule runs. It is set only for `Mode.SCHEDULED`.
@@ -82,26 +79,17 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     """
     overlap: Overlap = "skip"
     replicas: int = 1
-    """For a continuous (always-running) schedule, the number of runs to keep going at once."""
+    """For a continuous schedule, the number of runs to keep going at once."""
     standby: int = 0
-    """For a continuous (always-running) schedule, the number of spare workers that should be able to take
-    over a run.
-    """
+    """For a continuous schedule, the number of spare workers that should be able to take over a run."""
     depends_on: tuple[str, ...] = ()
-    """The names of the schedules that must succeed before this one runs.
-
-    For example, if "report" depends on "fetch", then "fetch" must succeed again before each new "report" job is
-    created.
-    """
+    """The names of the schedules that must succeed again before each new job of this one is created."""
     blocks: tuple[str, ...] = ()
     """The schedules whose runs must never overlap with runs of this one. The exclusion applies in both directions."""
     max_failures: int | None = None
     """The schedule is disabled once this many of its jobs in a row have failed permanently. None means never."""
     recovers: bool = False
-    """Whether the schedule is retried automatically after it was disabled for too many failures in a row.
-
-    See `max_failures` and `next_trial_at`.
-    """
+    """Whether the schedule gets trials after `max_failures` has disabled it. See `next_trial_at`."""
     enabled: bool = True
     """The option `enabled`, or True if it was omitted. An operator may have decided otherwise."""
     is_enabled_given: bool | msgspec.UnsetType = msgspec.UNSET

@@ -196,10 +196,7 @@ def checked_events(events: Iterable[str]) -> tuple[str, ...]:
 
 
 def checked_url(url: str) -> str:
-    """Validate and return a webhook URL. Raises UsageError.
-
-    Only the text is checked here. The IP address that it resolves to is checked when connecting.
-    """
+    """Validate and return a webhook URL. Raises UsageError. Its IP address is checked only when connecting."""
     flaw = url_problem(url)
     if flaw:
         raise field_error("url", f"The webhook address {shown(url)} cannot be used: {flaw}.")
@@ -255,10 +252,7 @@ def live_secrets(secrets: Sequence[Secret], now: int) -> tuple[Secret, ...]:
 
 
 def rotate_secrets(secrets: Sequence[Secret], new: str, now: int, keep_us: int) -> tuple[Secret, ...]:
-    """Return a webhook's signing secrets with `new` added as the first.
-
-    The older secrets are kept, but expire after at most `keep_us`, which gives the receiver time to switch.
-    """
+    """Put `new` before a webhook's secrets. The older ones expire within `keep_us`, so that the receiver can switch."""
     ends = now + keep_us
     kept = [Secret(old.text, ends if old.until is None else min(old.until, ends)) for old in live_secrets(secrets, now)]
     return (Secret(new), *(old for old in kept if old.text != new and keep_us > 0))
@@ -353,10 +347,7 @@ _INTERNAL_NETWORKS = tuple(map(ip_network, ("192.0.0.0/24", "168.63.129.16/32", 
 The first two matter most, because cloud providers use them to serve instance metadata, which includes secrets.
 """
 _ISATAP = (0x00005EFE, 0x02005EFE)
-"""The markers of ISATAP tunnel addresses (RFC 5214).
-
-If bits 64 to 95 of an IPv6 address equal either marker, its last 32 bits are an IPv4 address.
-"""
+"""The markers in bits 64 to 95 of an ISATAP tunnel address (RFC 5214), whose last 32 bits are an IPv4 address."""
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[str, ...]:

@@ -1,7 +1,4 @@
-"""Build the sentences that `relet why` prints about a flow (a durable workflow).
-
-They explain what the flow is waiting for, and whether its steps have been undone. This module does no I/O.
-"""
+"""Build the sentences in which `relet why` says what a flow is waiting for, and whether its steps have been undone."""
 
 from __future__ import annotations
 
@@ -74,11 +71,7 @@ def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
 
 
 def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
-    """Return the steps of a flow that its undo job must reverse.
-
-    These are the steps that have an `undo` task, and that either succeeded or may have taken effect before they were
-    interrupted.
-    """
+    """Return the steps with an `undo` task that have succeeded, or may have taken effect before an interruption."""
     return [
         row
         for row in rows
@@ -87,10 +80,7 @@ def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
 
 
 def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield a sentence that reports whether the steps of a failed or cancelled flow have been undone.
-
-    `undo_id` and `state` are the id and the state of the flow's undo job.
-    """
+    """Yield a sentence on whether a failed or cancelled flow has been undone. `state` is the state of its undo job."""
     children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
     if children and state is State.WAITING:
         yield (

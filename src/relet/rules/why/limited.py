@@ -1,7 +1,4 @@
-"""Build the sentences in which `relet why` explains delays caused by limits, other tenants and circuit breakers.
-
-This module does no I/O.
-"""
+"""Build the sentences in which `relet why` explains delays caused by limits, other tenants and circuit breakers."""
 
 from __future__ import annotations
 
@@ -22,10 +19,9 @@ from relet.rules.why.words import format_time, in_parentheses
 
 
 def explain_queue_limit(queue: str, limit: QueueLimit, now: int, workers: Mapping[str, int]) -> Iterator[str]:
-    """Yield a sentence for each concurrency or rate limit of the queue that prevents a job from starting.
+    """Yield a sentence for each limit of the queue that prevents a job from starting.
 
-    `workers` has an entry for each worker that could run the job. It maps the worker's name to the number of jobs from
-    this queue that the worker is running.
+    `workers` maps the name of each worker that could run the job to its number of running jobs from this queue.
     """
     rule = limit.rule
     name = one_line(queue)
@@ -137,15 +133,10 @@ class Share(msgspec.Struct, frozen=True):
     tenant: str
     weight: int
     ahead: int
-    """The number of ready jobs of the same tenant that are ahead of this one."""
 
 
 def tenant_clause(share: Share | None) -> str:
-    """Return a clause that says how many of the jobs ahead of this job belong to the same tenant.
-
-    The clause is appended to the sentence that reports the job's place in its queue. Return "" if the queue has no
-    tenants.
-    """
+    """Return a clause on how many jobs of the same tenant are ahead in the queue, or "" if the queue has no tenants."""
     if share is None:
         return ""
     tenant = f"from its own tenant {one_line(share.tenant)}" if share.tenant else "without a tenant, like this job"
@@ -166,9 +157,7 @@ class TrippedBreaker(msgspec.Struct, frozen=True):
 
 
 def explain_breakers(breakers: Iterable[TrippedBreaker], now: int) -> Iterator[str]:
-    """Yield a sentence for each circuit breaker that blocks the job: when and why it opened, and when it allows a trial
-    run.
-    """
+    """Yield a sentence for each breaker that blocks the job: when and why it opened, and when it allows a trial run."""
     for breaker in breakers:
         status = breaker.status
         name = one_line(breaker.name)
