@@ -45,10 +45,7 @@ def show(call: Invocation, params: OneBreaker) -> BreakerStatus:
 
 
 def _declared_row(call: Invocation, name: str, now: int) -> BreakerRow | None:
-    """Describe a circuit breaker that the app declares in code, but that has not been saved in the store yet.
-
-    Return None if the app declares no breaker with this name.
-    """
+    """Describe a breaker that is declared in code but not stored yet. Return None if the app does not declare it."""
     declared = call.app._declared_breakers.get(name)
     return None if declared is None else BreakerRow(name, declared.rule, BreakerFacts(), "code", now, 0)
 
@@ -85,10 +82,7 @@ def reset(call: Invocation, params: OneBreaker) -> BreakerStatus:
 
 def _change_breaker(call: Invocation, params: OneBreaker, change: Callable[[], object]) -> BreakerStatus:
     def store_and_change() -> object:
-        """Apply the change to the circuit breaker.
-
-        If the breaker exists only in code so far, save it to the store first.
-        """
+        """Apply the change, after saving the breaker if it exists only in code so far."""
         if call.store.insights.breaker(params.name) is None:
             call.store.declare_breakers({params.name: call.app._declared_breakers[params.name].rule}, call.by)
         return change()

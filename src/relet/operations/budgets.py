@@ -138,10 +138,7 @@ def _info(store: Store, row: BudgetRow, key: str = "") -> BudgetInfo:
 
 
 def _updated_rule(store: Store, params: SetBudget) -> BudgetRule:
-    """Return the budget's stored definition updated with the fields in `params`, or a new definition if none is stored.
-
-    Raises UsageError.
-    """
+    """Return the budget's stored rule updated with `params`, or a new rule if none is stored. Raises UsageError."""
     new: dict[str, Any] = {name: value for name, value in msgspec.structs.asdict(params).items() if value is not None}
     name = new.pop("name")
     amount = new.pop("amount", None)

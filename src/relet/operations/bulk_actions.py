@@ -47,10 +47,7 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 FOREGROUND_TIME_US = SECOND
-"""How long the request that starts a bulk action works on it before returning.
-
-Most actions finish within this time. Workers do any remaining work in the background.
-"""
+"""How long the request that starts a bulk action works on it. Most finish by then, and workers do any rest."""
 WAIT_US = 20 * MS
 """The time to sleep before checking again while another process is working on the bulk action."""
 PREVIEW_TIME_LIMIT_US = 3 * SECOND
@@ -254,21 +251,15 @@ def undo(call: Invocation, params: OneBulk) -> BulkAction:
 
 
 def _audit_action(call: Invocation, action: BulkAction, changed: int) -> None:
-    """Add the bulk action's id and the number of changed jobs to the audit log entry.
-
-    The number is omitted if the action is still running in the background.
-    """
+    """Add the action's id to the audit entry, and the number of changed jobs unless the action is still running."""
     call.audit.done, call.audit.became = changed if action.ended_at else None, {"bulk_action": action.id}
 
 
 def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> None:
-    """Raise Refused if a bulk action cannot be undone now. Only a sample of its jobs, the first ones, is checked.
+    """Raise Refused if a bulk action cannot be undone now. Only its first jobs are checked.
 
-    There are two possible reasons:
-
-    - This process lacks the jobs' encryption key. Restoring jobs needs the key, although cancelling or deleting does
-      not.
-    - The undo has to enqueue copies of the jobs (`enqueues`), but their queue is closed to new jobs.
+    Restoring jobs needs their encryption key, although cancelling or deleting them does not. If the undo `enqueues`
+    copies, their queue must also be open to new jobs.
     """
     queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))
@@ -292,10 +283,7 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
 
 
 def _check_scope(call: Invocation, request: BulkRequest) -> None:
-    """Raise Forbidden unless the caller has permission for this bulk action's kind of change, such as cancelling jobs.
-
-    Without this check, a caller who may not cancel jobs could still do so by starting a bulk action.
-    """
+    """Raise Forbidden unless the caller may make this kind of change, so that a bulk action bypasses no permission."""
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
         raise Forbidden(
             f"Your API token lacks the scope {scope}, which this bulk action requires. Nothing was done. Use a token "

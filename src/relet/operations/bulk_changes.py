@@ -29,23 +29,14 @@ BulkKindName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "re
 REPEATING_KINDS = ("retry", "again")
 FINISHED = (State.SUCCEEDED, State.CANCELLED)
 MAX_TRANSACTION_CHARS = 2_000_000
-"""The maximum size of the job data (copies or backups of jobs) that a bulk action writes in one transaction.
-
-A cluster accepts at most 8 MB per transaction.
-"""
+"""The maximum size of the copies or backups that one transaction writes. A cluster accepts at most 8 MB."""
 BACKUPS_PER_READ = 25
-"""The number of jobs to back up at once before they are deleted.
-
-The number is small because a backup includes the job's log, whose size is not known in advance.
-"""
+"""The number of jobs to back up at once. It is small because a backup includes the job's log, of unknown size."""
 _RAN_AGAIN = "it has run again since it was selected"
 
 
 class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The stored description of a bulk action: the change to make, and the jobs to select.
-
-    `verb` names the change, such as "cancel" or "retry", and is a key of `BULK_KINDS`.
-    """
+    """The stored description of a bulk action: the change (`verb`, a key of `BULK_KINDS`), and the jobs to select."""
 
     verb: str
     query: JobQuery
@@ -80,19 +71,13 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     False once the job has been copied. Bulk actions from older versions of Relet never use placeholders.
     """
     letter: DeadLetterFacts | None = None
-    """The details of the job's permanent failure.
-
-    They are saved when a bulk action retries the job, so that undoing the action can make the job a dead letter again.
-    """
+    """The details of a retried job's permanent failure, saved so that an undo can make it a dead letter again."""
     time_limits: TimeLimits | None = None
     """The job's expiry and deadline before a bulk action postponed it, saved so that an undo can restore them."""
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """The serialized database rows of a job that a bulk action deleted, kept so that the deletion can be undone.
-
-    The backup is stored in the bulk action's list of jobs, in place of the job's `JobSnapshot`.
-    """
+    """The serialized rows of a deleted job. They are stored in place of its `JobSnapshot`, for an undo."""
 
     rows: str
 
@@ -108,23 +93,13 @@ class BulkRun(NamedTuple):
     undo_data: dict[bytes, JobSnapshot | Backup]
     """The data needed to undo the change to each job, by job id. The change functions fill it in."""
     blocked: dict[bytes, str]
-    """The jobs that an undo of the bulk action cannot restore right now, as {job id: reason}.
-
-    For example, a job's queue may be closed to new jobs. The undo then stops, and these jobs are tried again when the
-    user repeats it.
-    """
+    """The jobs that an undo cannot restore right now, each with the reason. The undo stops, and can be repeated."""
     deferred: set[bytes]
-    """The ids of the jobs to delete in the next transaction.
-
-    Jobs are backed up before they are deleted, and one transaction holds only a limited amount of backup data.
-    """
+    """The ids of the jobs to delete in the next transaction, because their backups do not fit into this one."""
 
     @property
     def reason(self) -> str:
-        """The cancellation reason to store with the jobs that this bulk action cancels.
-
-        It contains the action's id, so that the action can recognize which jobs it cancelled.
-        """
+        """The reason to store with cancelled jobs. It contains the action's id, by which the action recognizes them."""
         return f"{self.request.note or 'cancelled'} (bulk action {id_text(self.id)})"
 
 
@@ -223,12 +198,10 @@ def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
 def _copy_jobs(
     run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
 ) -> list[str]:
-    """Enqueue a copy of each job, in order. Return one string per job: "" on success, or the reason for the failure.
+    """Enqueue a copy of each job, in order, and return the reasons as a `BulkChange` does.
 
-    The function `build` makes the copy of one job, or returns the reason why it cannot.
-
-    Pass `is_undo=True` when undoing a bulk action. Copying then stops as soon as one copy is refused, so that later
-    jobs cannot run ahead of the refused job.
+    `build` makes the copy of one job, or returns the reason why it cannot. With `is_undo`, copying stops as soon as one
+    copy is refused, so that later jobs cannot run ahead of the refused job.
     """
     ties = run.store.insights.job_ties(_ids(jobs))
     may_repeat = run.request.ids is not None and not is_undo
@@ -291,10 +264,7 @@ def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Return an error text if the job depends on other jobs or is part of a flow, or else "".
-
-    Such a job cannot be copied, because the copy would lose those links.
-    """
+    """Return an error text if a copy would lose the job's links to its dependencies or its flow, or else ""."""
     parents = run.store.insights.parents(row.id) if ties.has_parents else ()
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"
@@ -323,10 +293,7 @@ def _enqueue_copy(run: BulkRun, copy: NewJob) -> str:
 
 
 def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool:
-    """Return whether the job has this dependency (`edge`) only so that it runs after its own duplicate.
-
-    A duplicate is another job with the same task and unique key.
-    """
+    """Return whether the job has this dependency only to run after another job with the same task and unique key."""
     key = options_of(row.options).unique
     if key is None or (edge.name, edge.need) != (row.task, ParentEnd.END):
         return False
@@ -335,13 +302,10 @@ def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool
 
 
 def _handle_unique_conflict(run: BulkRun, job: NewJob, holder_id: bytes) -> str:
-    """Handle a duplicate: a bulk action tried to enqueue `job`, but the job `holder_id` has the same unique key.
+    """Handle a copy whose unique key the job `holder_id` has. Return why it was not enqueued, or "" if it was.
 
-    `job` is a copy of an earlier job, and is usually skipped. However, the same bulk action may have created both jobs,
-    with different arguments. Both should then run, so `job` is enqueued with `rerun=True`. A job with an order key is
-    always skipped.
-
-    Returns "" if `job` was created, or else the reason why it was not.
+    The copy is usually skipped. However, the same bulk action may have created both jobs, with different arguments.
+    Both should then run, so the copy is enqueued with `rerun=True`. A job with an order key is always skipped.
     """
     holder = None if job.options.order is not None else run.store.insights.job(holder_id)
     if holder is None or options_of(holder.options).copied_by != run.id.hex() or holder.args == job.args:
@@ -549,11 +513,7 @@ _DELETE_DEAD = BULK_KINDS["delete"]._replace(scope="dead.delete-matching", state
 
 
 def kind_of(request: BulkRequest) -> BulkKind:
-    """Return the `BulkKind` (cancel, retry and so on) that carries out a bulk request.
-
-    There are two kinds of deletion. If the request's query asks for dead jobs, dead letters are deleted. Otherwise
-    succeeded and cancelled jobs are deleted.
-    """
+    """Return the kind of a request. A deletion removes dead letters only if the query asks for dead jobs."""
     query = request.query
     dead = query.state is State.DEAD or query.causes is not None or query.resolved is not None
     return _DELETE_DEAD if request.verb == "delete" and dead else BULK_KINDS[request.verb]

@@ -18,8 +18,5 @@ def health(call: Invocation, _given: Input) -> ClusterHealth:
 
 
 def health_at(url: str) -> ClusterHealth:
-    """Return the health of the database nodes at `url`, without opening the store. Raises SettingsError.
-
-    This is for callers that must give an answer even while the store is down.
-    """
+    """Return the health of the nodes at `url` without opening the store, which may be down. Raises SettingsError."""
     return ClusterHealth.of(query_nodes(url))

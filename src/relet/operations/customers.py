@@ -39,11 +39,7 @@ Reading all jobs would be too slow. The customer's name may be stored in a job's
 index.
 """
 MAX_OLDER_COUNTED = 500
-"""How many extra jobs to count, so that one busy customer cannot crowd the others out of the statistics.
-
-The statistics cover the newest `MAX_COUNTED` jobs in each state, which may all belong to one customer. The extra jobs
-are older jobs of the other customers.
-"""
+"""How many older jobs of other customers to count, because the newest `MAX_COUNTED` may all belong to one."""
 COUNT_TIME_LIMIT_US = 500 * MS
 
 
@@ -136,11 +132,7 @@ _JobGroups = Counter[tuple[str, str, str, str]]
 
 
 def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups, Counter[str]]:
-    """Count jobs by customer, state, task and error.
-
-    At most `MAX_COUNTED` jobs of each state are read. The second result is the number that was read for each state,
-    which shows whether the counts are complete.
-    """
+    """Group the jobs. Also return how many of the newest were read per state, which is at most `MAX_COUNTED`."""
     rows = insights.customer_jobs(since, MAX_COUNTED)
     seen = Counter(row.state for row in rows)
     groups = _group_jobs(field, rows)
@@ -162,10 +154,7 @@ def _group_jobs(field: str, rows: Sequence[CustomerJob]) -> _JobGroups:
 
 
 class _CustomerTotals:
-    """The detailed job counts and costs of one customer.
-
-    They are collected only for the customers that appear in the result, because there may be thousands of others.
-    """
+    """The detailed counts and costs of one customer. Only listed customers get them, because there may be thousands."""
 
     def __init__(self, jobs: int, hold: HoldInfo | None) -> None:
         self.costs = defaultdict[str, Decimal](Decimal)
@@ -190,11 +179,7 @@ class _CustomerTotals:
 
 
 def _customer_of_hold(hold: CustomerHold, known: Iterable[str]) -> str:
-    """Return the name or id of the customer that `hold` pauses or throttles.
-
-    If the stored name is encrypted, find the customer by comparing the stored hash with the hash of each name in
-    `known`.
-    """
+    """Return the customer of a hold. If its stored name is encrypted, find it among `known` by its hash."""
     if not key_of(hold.value):
         return hold.value
     return next((value for value in known if hold_name(hold.field, value) == hold.name), hold.value)

@@ -29,10 +29,7 @@ job has already waited too long, scaling up ignores the tolerance.
 RUN_TIME_WINDOW_US = 5 * MINUTE
 """The recent period over which the mean run time is calculated."""
 DEFAULT_SLOTS = 10
-"""The number of jobs that a worker is assumed to run at once, if no worker is running to take the number from.
-
-It equals the default of the worker setting `slots`.
-"""
+"""The slots that a worker is assumed to have if none is running. This equals the default of the setting `slots`."""
 
 
 class Load(msgspec.Struct, frozen=True):

@@ -71,10 +71,7 @@ def doctor(call: Invocation, params: AskDoctor) -> Checkup:
 
 
 def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding]:
-    """Run the `relet doctor` checks of this server, its tasks and its store.
-
-    To save queries, pass a `snapshot` if you have just read one.
-    """
+    """Run the checks of this server, its tasks and its store. To save queries, pass a `snapshot` that was just read."""
     settings = call.app.settings
     clock = call.app.clock
     databases = databases_of(call.app.tasks)

@@ -284,9 +284,7 @@ class CancelJob(OneJob):
 
 @act("jobs.cancel", "/jobs/{id}/cancel")
 def cancel(call: Invocation, params: CancelJob) -> Cancellation:
-    """Cancel one job. A pending job is cancelled immediately, and a running job within a second plus its
-    grace period.
-    """
+    """Cancel one job. A pending job is cancelled at once, and a running job within a second plus its grace period."""
     canceller = Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps)
     states: dict[bytes, State | None] = {}
     flows_to_undo = 0

@@ -17,10 +17,7 @@ from relet.rules.webhooks.webhook import LIMIT as RECEIVERS
 from relet.store.port.store import Store
 
 _BUILT_IN = frozenset((ROUTINES, RECEIVERS))
-"""The names of Relet's built-in concurrency limits, for scheduled tasks and for webhook deliveries.
-
-Workers create these limits when they first need them, but users may configure them before they exist.
-"""
+"""Relet's own limits. Workers create them when they first need them, but users may configure them before that."""
 
 
 class OneLimit(Input):

@@ -319,11 +319,7 @@ def _waited_at_least(store: Callable[[], Store], us: int, row: JobRow) -> bool:
 
 
 def _earlier_attempts(store: Callable[[], Store], row: JobRow) -> list[AttemptRow]:
-    """Read the job's attempts from the store.
-
-    If the job has had at most one attempt, `row` already has its details, and an empty list is returned without a
-    query.
-    """
+    """Read the job's attempts. Return an empty list if it has had at most one, whose details `row` already has."""
     return store().insights.attempts(row.id) if row.epoch > (row.started_at is not None) else []
 
 
@@ -415,10 +411,7 @@ def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
 
 
 def _interpretations(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
-    """Yield a predicate for each way to interpret a search term. For example, a word may be text or a job id.
-
-    Raises UsageError.
-    """
+    """Yield a predicate for each meaning of a search term, which may be text or a job id. Raises UsageError."""
     field, value = term.field, term.value
     _check_term(term)
     if short := term.job_id:

@@ -15,10 +15,9 @@ T = TypeVar("T")
 
 
 def look_up(store: Store, read: Callable[[], T]) -> T:
-    """Call `read`, and make sure that a NotFound does not merely come from an out-of-date cluster node.
+    """Call `read`. If it raises NotFound, let an out-of-date cluster node catch up, and call it again.
 
-    If `read` raises NotFound, the node first catches up with the cluster, and `read` is called again. Raises
-    StoreUnavailable if the node cannot catch up.
+    Raises StoreUnavailable if the node cannot catch up.
     """
     try:
         return read()

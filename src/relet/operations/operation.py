@@ -81,19 +81,13 @@ class Host(Protocol):
         ...
 
     @property
-    def settings(self) -> Settings:
-        """The app's settings."""
-        ...
+    def settings(self) -> Settings: ...
 
     @property
-    def clock(self) -> Clock:
-        """The app's clock."""
-        ...
+    def clock(self) -> Clock: ...
 
     @property
-    def ids(self) -> IdSource:
-        """The app's id generator."""
-        ...
+    def ids(self) -> IdSource: ...
 
     @property
     def tasks(self) -> Mapping[str, Any]:
@@ -121,10 +115,7 @@ class Host(Protocol):
 
 
 class AuditDetails(msgspec.Struct):
-    """The details that an action reports for its audit log entry.
-
-    `was` is the changed object, such as a queue, before the change. `became` is that object after the change.
-    """
+    """What an action reports for its audit entry. `was` and `became` are the changed object before and after it."""
 
     done: int | None = None
     """The number of items that were changed."""
@@ -141,20 +132,14 @@ class Invocation(msgspec.Struct):
     store: Store
     visitor: Visitor
     job_id: bytes
-    """The id for the job that this call enqueues, if any.
-
-    A request that is repeated with the same idempotency key gets the same id.
-    """
+    """The id for the job that this call enqueues, if any. Requests with the same idempotency key get the same id."""
     time_limit_us: int | None = None
     """The time after which an action on many items stops early and returns `more=True`. None means no limit."""
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
     release_store: Callable[[], None] | None = None
     """A function that returns the connection behind `store` to the app, if it is one that the app's threads share."""
     on_item: Callable[[Any], object] | None = None
-    """A callback for actions that change many objects, called with the result for each object.
-
-    With `dry_run`, it is called for each object that would change.
-    """
+    """A callback that gets the result for each item that an action on many changes, or would change in a dry run."""
     on_progress: Callable[[int, int], object] | None = None
     """A callback for long searches and changes. It gets the numbers of jobs searched and changed since its last call."""
     confirmed_ids: Container[str] | None = None
@@ -221,11 +206,7 @@ class Invocation(msgspec.Struct):
         return self._apply_and_read(read, apply)
 
     def change_existing(self, read: Callable[[], T], apply: Callable[[], object]) -> T:
-        """Change an existing object, such as a queue, by calling `apply`. Return the updated object, fetched with
-        `read`.
-
-        Raises NotFound, without calling `apply`, if the object does not exist.
-        """
+        """Like `change`, but raise NotFound, without calling `apply`, if the object does not exist."""
         self.audit.was = read()
         return self._apply_and_read(read, apply)
 
@@ -235,10 +216,7 @@ class Invocation(msgspec.Struct):
         return became
 
     def remove(self, read: Callable[[], T], apply: Callable[[], object]) -> T:
-        """Fetch an object, such as a limit, with `read`, remove it by calling `apply`, and return it.
-
-        Raises NotFound if the object does not exist.
-        """
+        """Fetch an object with `read`, remove it with `apply`, and return it. Raises NotFound if it does not exist."""
         was = read()
         self.audit.was = was
         self.audit.done = int(apply() is not False)
@@ -252,10 +230,7 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     """
 
     name: str
-    """The name of this query or action, for example `queues.pause`.
-
-    The name appears in the audit log. An API token's permissions are patterns, such as "queues.*", that must match it.
-    """
+    """The name that appears in the audit log, and that a token's scopes, such as "queues.*", must match."""
     method: str
     path: str
     """The URL path relative to the API root. A placeholder such as `{name}` refers to a field of the input."""
@@ -269,12 +244,10 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
 
     @property
     def input_type(self) -> type[Input]:
-        """The operation's input class, read from the type hints of its function."""
         return next(kind for name, kind in _hints(self.run).items() if name not in ("call", "return"))
 
     @property
     def result_type(self) -> Any:
-        """The operation's result type, read from the type hints of its function."""
         return _hints(self.run)["return"]
 
     @property
@@ -294,7 +267,6 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
 
     @property
     def description(self) -> str:
-        """The full docstring of the operation's function."""
         return (self.run.__doc__ or "").strip()
 
     @property

@@ -31,11 +31,7 @@ def to_request_value(value: float | str | Kept | None) -> float | str | None:
 
 
 def parse_partial_rule(**fields: int | str | None) -> tuple[QueueRule, list[str]]:
-    """Parse a change to a concurrency or rate limit in which some fields may be omitted. Raises UsageError.
-
-    Returns a rule with the given fields, and the names of the omitted fields. The omitted fields keep their stored
-    values.
-    """
+    """Return a rule with the given fields, and the names of the omitted ones. Raises UsageError."""
     parsed = {name: _parse_field(name, text) for name, text in fields.items() if text is not None}
     return rule_of(**parsed), [_FIELDS[name] for name, text in fields.items() if text is None]  # type: ignore[arg-type]  # the keys are parameter names
 

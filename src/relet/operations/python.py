@@ -1,7 +1,4 @@
-"""Run Relet's queries and administrative actions from the Python API, converting Python values to their input.
-
-`paginate` iterates over all items of a paginated list.
-"""
+"""Run Relet's queries and administrative actions from the Python API, converting Python values to their input."""
 
 from __future__ import annotations
 
@@ -69,10 +66,7 @@ class OperationApp(Host, Protocol):
 
 
 def run_operation(app: OperationApp, operation: Operation[T], by: str = "", /, **params: Any) -> T:
-    """Run an operation as the user `by` (by default the user of this process), and return its result.
-
-    Arguments that are None are omitted. Errors of the operation propagate.
-    """
+    """Run an operation as the user `by`, by default that of this process. Arguments that are None are omitted."""
     return _invoke(app, operation, by, params)[0]
 
 
@@ -82,10 +76,7 @@ def run_and_count(app: OperationApp, operation: AnyOperation, by: str = "", /, *
 
 
 def run_idempotent(app: OperationApp, operation: Operation[T], job_id: UUID, /, **params: Any) -> T:
-    """Run an `operation` that enqueues a job, and use `job_id` as the new job's id.
-
-    Repeating the call with the same id enqueues no second job.
-    """
+    """Run an operation that enqueues a job with the id `job_id`. Repeating the call enqueues no second job."""
     return _invoke(app, operation, "", params, job_id=job_id)[0]
 
 

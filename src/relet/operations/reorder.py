@@ -111,8 +111,7 @@ def _release_step(call: Invocation) -> Step:
 
 
 def release_job(store: Store, job_id: bytes, by: str) -> State | None:
-    """Take a running job from its worker and make it ready again. The interrupted run does not count against the retry
-    limit.
+    """Take a running job from its worker and make it ready again. The run does not count against the retry limit.
 
     Returns the state in which the job was found (RUNNING if it was released), or None if the job does not exist. When
     the worker notices that it has lost the job, it signals the run to stop. The store rejects any later writes from

@@ -1,6 +1,4 @@
-"""Operations on routines (declared in code) and schedules (added at run time): list, trigger, pause, enable and
-backfill.
-"""
+"""Operations on routines, which are declared in code, and on schedules, which are added at run time."""
 
 from __future__ import annotations
 
@@ -35,8 +33,7 @@ MAX_BACKFILL_RUNS = 100_000
 
 
 class NotTriggered(Refused):
-    """A manual run of a schedule was refused because the schedule is disabled, already running, or waiting for a
-    dependency.
+    """A manual run was refused because the schedule is disabled, already running, or waiting for a dependency.
 
     Pass `force` to run it anyway.
     """
@@ -82,9 +79,7 @@ class History(OneSchedule):
 
 
 class FiringPage(Record, frozen=True):
-    """A page of a schedule's history, newest first. Each entry has a time at which the schedule was due, and the
-    outcome.
-    """
+    """A page of a schedule's history, newest first. Each entry has a due time and its outcome."""
 
     firings: list[FiringInfo]
     next: datetime | None
@@ -189,9 +184,7 @@ def save_schedule(call: Invocation, definition: Schedule) -> ScheduleStatus:
 
 
 def _check_dependencies(store: Store, definition: Schedule) -> None:
-    """Raise DefinitionError if the schedule depends on a schedule that does not exist, or if the dependencies form a
-    cycle.
-    """
+    """Raise DefinitionError if the schedule depends on one that does not exist, or if the dependencies form a cycle."""
     if not definition.depends_on:
         return
     known = {row.definition.name: row.definition for row in store.insights.schedules()} | {definition.name: definition}
@@ -213,10 +206,7 @@ def _check_dependencies(store: Store, definition: Schedule) -> None:
 
 
 def routine_status(store: Store, row: ScheduleRow) -> RoutineStatus:
-    """Build the status of a routine (a schedule declared in code).
-
-    For a routine that runs in an endless loop, the status includes how many spare workers could take over the loop.
-    """
+    """Build the status of a routine. For a continuous one, it includes how many spare workers could take over."""
     return RoutineStatus.of(row, standing_by=count_standby_workers(store, row))
 
 
@@ -238,10 +228,7 @@ def _declared_routine(call: Invocation, name: str) -> Schedule | None:
 
 
 class ScheduleOperations:
-    """The queries and actions that are offered for both kinds of schedules, such as pause and trigger.
-
-    There are two instances: one for routines (declared in code), and one for schedules that were added at run time.
-    """
+    """The operations that routines and schedules have in common. There is one instance for each of the two kinds."""
 
     def __init__(self, kind: ScheduleKind) -> None:
         self.kind = kind
@@ -268,7 +255,6 @@ class ScheduleOperations:
 
     @property
     def all(self) -> tuple[AnyOperation, ...]:
-        """All operations for this kind of schedule (declared in code, or added at run time)."""
         return tuple(cast("AnyOperation", value) for value in vars(self).values() if isinstance(value, Operation))
 
     def row(self, call: Invocation, name: str) -> ScheduleRow:
@@ -410,5 +396,4 @@ OPERATIONS = (*ROUTINES.all, *SCHEDULES.all)
 
 
 def operations_for(kind: ScheduleKind) -> ScheduleOperations:
-    """Return the operations for routines or for schedules, depending on `kind`."""
     return ROUTINES if kind is ScheduleKind.ROUTINE else SCHEDULES

@@ -36,10 +36,7 @@ def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, 
 
 
 def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | None:
-    """Return the name of the input field that must hold a future time, or None if there is no such field.
-
-    Examples are a job's new due time and the end of a pause.
-    """
+    """Return the name of the input field that must hold a future time, such as the end of a pause, if there is one."""
     fields = operation.input_type.__struct_fields__
     if "due" in fields:
         return "due" if "due" in values and values.get("verb", "snooze") == "snooze" else None

@@ -47,9 +47,7 @@ class Role(IntEnum):
 
 
 Via = Literal["token", "browser", "open", "python", "cli", "mcp"]
-"""The way in which a caller was identified: by an API token, a browser sign-in, a server that requires no
-authentication ("open"), a Python program, a command, or a tool of `relet mcp`.
-"""
+"""How a caller was identified. "open" stands for a server that requires no authentication."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,10 +63,7 @@ class Visitor:
     """The token that a browser must send with each change, to prevent cross-site request forgery."""
 
     def may(self, operation: str, role: Role) -> bool:
-        """Return whether the caller may use the query or action named `operation`.
-
-        The caller needs at least `role`, and a permission pattern such as "jobs.*" that matches the name.
-        """
+        """Return whether the caller has at least `role`, and a scope that matches the name `operation`."""
         return self.role >= role and any(fnmatchcase(operation, scope) for scope in self.scopes)
 
     def has(self, scope: str) -> bool:

@@ -123,9 +123,7 @@ def _request_exit(call: Invocation, params: OneWorker, action: Literal["drain", 
 
 
 def _find_sessions(store: Store, worker: str) -> Sequence[SessionRow]:
-    """Return the running workers that have this name, or whose id begins with this text. Raises NotFound if there are
-    none.
-    """
+    """Return the running workers with this name or id prefix. Raises NotFound if there are none."""
     live = [row for row in store.insights.sessions() if row.live]
     digits = worker.replace("-", "").lower()
     sessions = [row for row in live if row.worker == worker]

@@ -141,9 +141,7 @@ def _check_durability(context: DoctorInput) -> Findings:
 
 
 def check_postgres(context: DoctorInput) -> Findings:
-    """Check PostgreSQL's privileges, LISTEN, connection poolers and connection count. For other databases, yield
-    nothing.
-    """
+    """On PostgreSQL, check the privileges, LISTEN, connection poolers and the connection count."""
     health = context.health
     for privilege in health.get("missing_privileges", ()):
         yield bad("privileges", f"missing: {privilege}", "grant it to the user of the URL")
@@ -282,10 +280,7 @@ def _lock_note(lock: TableLock) -> Finding:
 
 
 def check_nodes(context: DoctorInput) -> Findings:
-    """Check that the store would survive the failure of a node, and that the nodes' clocks agree.
-
-    A single-node store is skipped.
-    """
+    """Check that a store with several nodes would survive the failure of one, and that their clocks agree."""
     if (cluster := read_nodes(context.snapshot)) is None:
         return
     if cluster.may_fail:

@@ -78,10 +78,7 @@ _KINDS_BY_CHECK = {
     "outbox": (Kind.OUTBOX_STALLED,),
     "webhooks": (Kind.WEBHOOKS_UNSENT, Kind.WEBHOOK_FAILING),
 }
-"""Maps the name of each `relet doctor` check to the kinds of problems that it reports.
-
-A kind of problem that is not listed here is reported as a separate check.
-"""
+"""The kinds of problems that each check reports. Any other kind is reported as a separate check."""
 
 
 def check_problems(context: DoctorInput) -> Findings:
@@ -101,10 +98,7 @@ def _check_of(kind: Kind) -> str:
 
 
 def _passing_findings(snapshot: Snapshot) -> Findings:
-    """Yield the "all is well" result of each `relet doctor` check, such as "workers".
-
-    The caller drops the results of the checks that have found a problem.
-    """
+    """Yield the "ok" finding of each check. The caller drops those of the checks that have found a problem."""
     if workers := snapshot.claiming:
         yield ok(
             "workers", f"{plural(len(workers), 'worker')} with {plural(sum(one.slots for one in workers), 'slot')}"

@@ -1,7 +1,4 @@
-"""Define the input and the results of the checks of `relet doctor`.
-
-A result is called a finding. It has a level (such as "ok" or "warning"), a message and advice.
-"""
+"""Define the input of the checks of `relet doctor`, and their results, which are called findings."""
 
 from __future__ import annotations
 
@@ -45,17 +42,14 @@ class DoctorInput(msgspec.Struct, frozen=True):
 
     @property
     def insights(self) -> Insights:
-        """The store's read-only query interface."""
         return self.store.insights
 
 
 def ok(check: str, message: str) -> Finding:
-    """Return a finding for a check that passed."""
     return _finding(check, "ok", message, "")
 
 
 def note(check: str, message: str, advice: str = "") -> Finding:
-    """Return an informational finding."""
     return _finding(check, "note", message, advice)
 
 

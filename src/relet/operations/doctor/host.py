@@ -32,10 +32,7 @@ MIN_FREE_MEMORY_FRACTION = 0.05
 PROBES = 10
 SLOW_SYNC_US = 20_000
 FAST_SYNC_US = 50
-"""A real fsync takes at least this long on any disk.
-
-A faster fsync suggests that the data only reached a cache, and would be lost in a power failure.
-"""
+"""A real fsync takes at least this long. A faster one suggests a cache that would lose data in a power failure."""
 
 
 def check_python() -> Findings:
@@ -127,10 +124,7 @@ def check_disk(settings: Settings, clock: Clock) -> Findings:
 
 
 def _replica_file(url: str) -> Path | None:
-    """Return the path of this cluster node's copy of the database, or None if the file is missing.
-
-    A missing file is reported by another check.
-    """
+    """Return the path of this node's copy of the database, or None if it is missing, which another check reports."""
     from relet.store.cluster.config import locate
 
     try:

@@ -100,11 +100,7 @@ def all_problems(snapshot: Snapshot) -> list[Problem]:
 
 
 def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
-    """Return the kinds of problems that cannot be detected at the moment.
-
-    A problem of such a kind may still exist although it is missing from the list, so callers must not treat it as
-    fixed.
-    """
+    """Return the kinds of problems that cannot be detected at the moment. Callers must not treat them as fixed."""
     kinds: set[Kind] = set()
     if not snapshot.claiming:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
@@ -148,10 +144,7 @@ def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:
 
 
 def _with_effects(cause: Problem, effects: Sequence[Problem], silences: Mapping[str, SilenceRow]) -> Problem:
-    """Return the problem `cause` with the problems that it causes attached as its `effects`.
-
-    The result has the highest severity of all these problems.
-    """
+    """Return `cause` with its `effects` attached, and with the highest severity of them all."""
     alerting = [one for one in (cause, *effects) if not one.quiet and (one is cause or one.key not in silences)]
     return replace(
         cause,

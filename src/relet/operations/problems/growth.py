@@ -43,7 +43,6 @@ class Period(NamedTuple):
 
     @property
     def span_us(self) -> int:
-        """The length of the period."""
         return self.until_at - self.since_at
 
 

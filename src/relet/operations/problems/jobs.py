@@ -1,7 +1,4 @@
-"""Detect jobs that are stuck for a reason other than their queue.
-
-Such a job may be a flow that cannot continue, or may wait for another job, for a limit or for newer code.
-"""
+"""Detect jobs that are stuck for a reason other than their queue: their flow, another job, a limit or old code."""
 
 from __future__ import annotations
 
@@ -129,10 +126,7 @@ def _count(group: StuckJobs, noun: str) -> str:
 
 
 def _stuck(kind: Kind, severity: Severity, group: StuckJobs, what: str, advice: str) -> Problem:
-    """Build the problem report for a group of stuck jobs.
-
-    The report links to the oldest job of the group. That job's id also replaces `{id}` in `advice`.
-    """
+    """Build the problem of a group of stuck jobs. It links to the oldest, whose id also replaces `{id}` in `advice`."""
     job_id = id_text(group.oldest_id)
     return Problem(kind, group.name, severity, what, advice.format(id=job_id), group.since_at, f"/jobs/{job_id}")
 

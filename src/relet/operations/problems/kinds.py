@@ -80,9 +80,7 @@ class Problem(msgspec.Struct, frozen=True):
     what: str
     next: str
     since_at: int
-    """When the problem began. If that is unknown, this is when the affected object, such as a queue, was last seen
-    healthy.
-    """
+    """When the problem began or, if that is unknown, when its subject was last seen healthy."""
     page: str
     """The dashboard page with the details, relative to the overview."""
     causes: tuple[str, ...] = ()

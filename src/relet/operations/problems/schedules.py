@@ -26,10 +26,7 @@ from relet.store.port.problems import FailedJob, RunningJob
 from relet.store.port.rows import ScheduleRow
 
 OVERDUE_US = MINUTE
-"""How late a schedule must be before it is reported as overdue.
-
-Every worker checks for due schedules each second, so a delay this long means that no worker is checking.
-"""
+"""How late a schedule must be to count as overdue. Workers check each second, so this means that none is checking."""
 LONG_WAIT_US = DAY
 """How long a due schedule may wait for the schedules that it depends on before this is reported as a problem."""
 
@@ -186,10 +183,7 @@ def _forgotten_pause(row: ScheduleRow, snapshot: Snapshot) -> Problems:
 
 
 def _waiting_since(row: ScheduleRow) -> int | None:
-    """Return the time since which a due schedule has been waiting for the schedules that it depends on.
-
-    Return None if it is not waiting.
-    """
+    """Return since when a due schedule has been waiting for the schedules that it depends on, or None if it is not."""
     pending_at = row.progress.pending_at
     if pending_at is None or not row.definition.depends_on:
         return None

@@ -71,10 +71,7 @@ class Snapshot(msgspec.Struct, dict=True):
     alert_after_us: int
     """The setting `alert_after`."""
     names_customers: bool = False
-    """Whether the descriptions of problems may include customer names.
-
-    Some users may read the system's status, but may not see its customers.
-    """
+    """Whether problems may name customers. Some users may read the status, but may not see the customers."""
     locked_out: Sequence[WorkerInfo] = ()
     """The live workers that have not been able to write for a whole lease, because the SQLite file is locked."""
     project: Path | None = None

@@ -38,11 +38,7 @@ _ADVICE = "relet cluster health"
 
 
 def node_problems(snapshot: Snapshot) -> Problems:
-    """Report problems of a replicated store.
-
-    Either the node that this process uses refuses writes, or the cluster is degraded, for example because it would not
-    survive another node failure.
-    """
+    """Report that the node that this process uses refuses writes, or that the cluster is degraded."""
     store = snapshot.store
     healthy_at = snapshot.facts.nodes_healthy_at or snapshot.now
     if store.url.startswith("cluster:"):
@@ -147,10 +143,7 @@ INBOX_MAX_WAIT_US = MINUTE
 
 
 def stalled_inbox(snapshot: Snapshot) -> Problems:
-    """Report rows that were inserted by SQL to enqueue a job, but have not become jobs after a minute.
-
-    The rows are grouped by task, and each report includes the likely reason.
-    """
+    """Report the inbox rows that have not become jobs after a minute, by task and with the likely reason."""
     for group in snapshot.store.insights.inbox(snapshot.cap):
         if snapshot.now - group.oldest_at > INBOX_MAX_WAIT_US:
             cause, advice = _explain_wait(group, snapshot)
