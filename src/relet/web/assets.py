@@ -25,7 +25,6 @@ MEDIA_TYPES = {
 
 
 async def serve(request: Request) -> Response:
-    """Serve the static file that the path names."""
     name = request.path_params["name"]
     if name not in MEDIA_TYPES:
         raise HttpProblem("not-found", 404, f"The path {request.url.path} does not exist.")
@@ -36,7 +35,6 @@ async def serve(request: Request) -> Response:
 
 @cache
 def content(name: str) -> bytes:
-    """Return the content of a static file."""
     return files("relet.web").joinpath("static", name).read_bytes()
 
 

@@ -78,15 +78,10 @@ class Auth:
         return self._open_to_all or (self._open_to_local and is_local(request.scope))
 
     def proxy_notice(self, request: Request) -> str:
-        """Return a notice for a user who must sign in only because the request came through a proxy.
-
-        Such a user may be surprised, because direct requests from this host need no sign-in. Return "" for any other
-        request.
-        """
+        """Return a notice for a user who must sign in only because the request came through a proxy, or else ""."""
         return PROXY_NOTICE if self._open_to_local and not self.is_open(request) else ""
 
     def sign_in_required(self, request: Request, detail: str) -> HttpProblem:
-        """Return the 401 error for a request that has not signed in."""
         return unauthorized(f"{self.proxy_notice(request)} {detail}".lstrip())
 
     async def visitor(self, request: Request) -> Visitor | None:
@@ -126,10 +121,7 @@ class Auth:
         return None
 
     async def authorize(self, request: Request, operation: AnyOperation) -> Visitor:
-        """Authenticate the request, check that its user may run the operation, and return the user.
-
-        Raises HttpProblem or Forbidden.
-        """
+        """Return the request's user, who must be allowed to run the operation. Raises HttpProblem or Forbidden."""
         visitor = await self.visitor(request)
         if visitor is None:
             raise self.sign_in_required(request, TOKEN_MISSING if bearer_token(request) is None else TOKEN_INVALID)
@@ -317,7 +309,6 @@ class LoginThrottle:
         return 0 if len(recent) < self._max_failures else recent[0] + self._window_us - now
 
     def record_failure(self, address: str, now: int) -> None:
-        """Record a failed attempt from this address."""
         self._failures[address] = [*self._recent_failures(address, now), now][-self._max_failures :]
         self._failures.move_to_end(address)
         while len(self._failures) > MAX_ADDRESSES:

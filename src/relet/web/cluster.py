@@ -18,16 +18,11 @@ LEGACY_PATH = "/hiqlite/health"
 """An alias of `/cluster/health`, for monitors that were set up for Hiqlite, another replicated SQLite database."""
 
 PUBLIC_FIELDS = ("is_healthy", "node_count", "has_leader")
-"""The fields of the cluster health response that are shown without sign-in.
-
-Node addresses and versions are shown only to authorized users.
-"""
+"""The fields that are shown without sign-in. Only authorized users see node addresses and versions."""
 
 
 def routes(pool: RequestPool, auth: Auth) -> list[Route]:
-    """Return the cluster health route, which responds with 200 while writes can be acknowledged and with
-    503 otherwise.
-    """
+    """Return the route, which responds with 200 while writes can be acknowledged and with 503 otherwise."""
 
     async def may_see_nodes(request: Request) -> bool:
         if auth.is_open(request):

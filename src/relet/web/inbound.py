@@ -32,7 +32,6 @@ _LARGE_EVENT_ADVICE = "To accept larger events, raise the setting max_payload. "
 
 
 def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
-    """Return the route that receives inbound webhooks."""
 
     async def receive(request: Request) -> Response:
         name = decode_path_params(request.path_params)["name"]

@@ -238,7 +238,6 @@ class LegacyApi:
 
 
 def routes(pool: RequestPool, auth: Auth) -> list[Route]:
-    """Return all legacy routes."""
     api = LegacyApi(pool, auth)
     dead_letter_path = "/api/admin/dead-letter-queue"
     return [

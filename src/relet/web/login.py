@@ -62,9 +62,7 @@ def routes(auth: Auth) -> list[Route]:
 
 
 def redirect_to_sign_in(request: Request, back: str) -> RedirectResponse:
-    """Redirect the browser to the sign-in page, which afterwards returns to `back`, a path relative to the
-    site root.
-    """
+    """Redirect to the sign-in page, which afterwards returns to `back`, a path relative to the site root."""
     return RedirectResponse(f"{request.scope.get('root_path', '')}/sign-in?to={quote(back)}", 303)
 
 

@@ -333,10 +333,7 @@ MAX_BLOCKED_LINES = 100
 
 
 def problem_metrics(snapshot: Snapshot, *, all_schedules: bool = True) -> Iterator[Metric]:
-    """Yield Prometheus metrics for the detected problems, and for some of the counts that they are based on.
-
-    Unless `all_schedules` is set, a schedule that was added at run time has series only while it has a problem.
-    """
+    """Yield metrics for the detected problems, and for some of their counts. See `exposition` for `all_schedules`."""
     problems = find_problems(snapshot)
     counts = GaugeMetricFamily("relet_problems", "Problems that relet status lists.", labels=["severity"])
     for severity in RANKS:

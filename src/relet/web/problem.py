@@ -51,10 +51,7 @@ class HttpProblem(Exception):
     """The message that unauthenticated callers get instead of `detail`. If it is empty, they get `detail`."""
 
     def for_caller(self, scope: Scope) -> HttpProblem:
-        """Return the version of this error that may be shown to the caller.
-
-        If the request is not authenticated and a `public` message is set, that message replaces `detail`.
-        """
+        """Return this error as the caller may see it, which depends on `public`."""
         return self if not self.public or AUTHENTICATED in scope else replace(self, detail=self.public, public="")
 
     def body(self, instance: str) -> bytes:
@@ -108,12 +105,10 @@ PROXY_NOTICE = (
 
 
 def unauthorized(detail: str = TOKEN_MISSING) -> HttpProblem:
-    """Return a 401 error for a request without valid credentials."""
     return HttpProblem("unauthorized", 401, detail, headers={"WWW-Authenticate": 'Bearer realm="relet"'})
 
 
 def forbidden(detail: str) -> HttpProblem:
-    """Return a 403 error for a request that is not allowed."""
     return HttpProblem("forbidden", 403, detail)
 
 

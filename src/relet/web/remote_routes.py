@@ -113,11 +113,7 @@ class RemoteWorkerRoutes:
         return await self._pool.run(with_store, timeout_error=OutcomeUnknown)
 
     def _ensure_maintenance(self) -> RemoteMaintenance:
-        """Return the web server's maintenance threads, and start them on first use.
-
-        The threads do background work, such as making delayed jobs ready. They run only if the server has remote
-        workers.
-        """
+        """Return the maintenance threads. They start on first use, so a server without remote workers has none."""
         if self._maintenance is None:
             from relet.web.remote.maintenance import RemoteMaintenance
 

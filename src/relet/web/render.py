@@ -54,7 +54,6 @@ def render_template(template: str, data: Mapping[str, Any]) -> str:
 
 
 def render_block(template: str, name: str, data: Mapping[str, Any]) -> str:
-    """Render one block of a template to a string."""
     compiled = templates().get_template(template)
     block = partial(_render_panel_error, name) if name in data.get("panel_errors", ()) else compiled.blocks[name]
     return "".join(block(compiled.new_context(_variables(data))))
@@ -70,11 +69,7 @@ def _variables(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _redact_records(value: Any) -> Any:
-    """Replace each `Record` (the data of a job, worker and so on) in a nested value with a copy whose secrets are
-    redacted.
-
-    This is done centrally so that no page can forget it.
-    """
+    """Replace each `Record` in a nested value with a redacted copy. This is central, so that no page can forget it."""
     if isinstance(value, (Record, datetime, UUID)):
         return to_output(value)
     if type(value) is dict:
@@ -142,7 +137,6 @@ class _Templates(Environment):
 
 @cache
 def templates() -> Environment:
-    """Return the Jinja environment with the package's templates and filters."""
     environment = _Templates(
         loader=PackageLoader("relet.web"),
         autoescape=True,

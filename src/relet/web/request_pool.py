@@ -34,8 +34,6 @@ DEFAULT_TIMEOUT_US = 10 * SECOND
 
 
 class RequestPool:
-    """Threads and store connections for the HTTP requests of one app."""
-
     def __init__(self, app: App, threads: int = THREADS) -> None:
         self.app = app
         self.cache = ResponseCache(app.clock)
@@ -237,7 +235,6 @@ class ResponseCache:
         return len(self._entries)
 
     def clear(self) -> None:
-        """Drop all cached responses."""
         with self._lock:
             self._entries.clear()
 

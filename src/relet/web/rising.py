@@ -18,7 +18,7 @@ _CUMULATIVE_TYPES = frozenset({"counter", "histogram"})
 
 
 class Rising:
-    """Keeps a web server's Prometheus counters from decreasing, by remembering the values that it has exported."""
+    """Remembers the counter values that a web server has exported."""
 
     def __init__(self) -> None:
         self.lock = Lock()
@@ -27,10 +27,7 @@ class Rising:
         Otherwise an older reading could be processed after a newer one and look like a decrease.
         """
         self._series: dict[tuple[str, tuple[tuple[str, str], ...]], tuple[float, float]] = {}
-        """For each counter, its last value in the store and the sum of all its decreases so far.
-
-        That sum is added to the exported value, so that the exported counter never goes down.
-        """
+        """For each counter, its last value in the store and its offset, which is the sum of its decreases so far."""
 
     def adjust(self, metrics: Iterable[Metric]) -> Iterator[Metric]:
         """Yield the metrics, with counters and histograms offset so that they never decrease."""

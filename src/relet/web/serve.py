@@ -63,9 +63,7 @@ class ServerOptions:
     allowed: Sequence[str] = ()
     """Additional host names that the server accepts."""
     trusts_proxy: bool = False
-    """Whether to skip sign-in for requests from a reverse proxy, which then has to authenticate users
-    (`--auth off`).
-    """
+    """Whether requests from a reverse proxy skip sign-in (`--auth off`). The proxy then has to authenticate users."""
     root_path: str = ""
     """The path below which a proxy serves the site, such as "/relet"."""
     sign_on: ProxySignOn | None = None
@@ -200,10 +198,7 @@ class Server(uvicorn.Server):
         self._watchdog: asyncio.Task[None] | None = None
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:  # noqa: ARG002 - uvicorn defines this signature
-        """Start a graceful shutdown.
-
-        Unlike uvicorn, do not raise the signal again afterwards, so that the exit is clean.
-        """
+        """Start a graceful shutdown. Unlike uvicorn, do not raise the signal again, so that the exit is clean."""
         self.force_exit |= self.should_exit and sig == signal.SIGINT
         self.should_exit = True
 
@@ -213,10 +208,7 @@ class Server(uvicorn.Server):
         self._notify_supervisor()
 
     async def _close_stalled_connections(self) -> None:
-        """Periodically close the connections on which a client is taking too long to send its request.
-
-        A connection is closed if two consecutive checks find it waiting for the same request.
-        """
+        """Periodically close each connection that two consecutive checks find waiting for the same request."""
         previous: set[_PendingRequest] = set()
         while True:
             await asyncio.sleep(REQUEST_READ_TIMEOUT_S)

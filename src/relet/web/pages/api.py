@@ -13,8 +13,6 @@ from relet.web.pages.page import Page, PageData, PageRequest
 
 
 class EndpointField(NamedTuple):
-    """A parameter of an API endpoint."""
-
     name: str
     location: str
     kind: str
@@ -23,8 +21,6 @@ class EndpointField(NamedTuple):
 
 
 class Endpoint(NamedTuple):
-    """An API endpoint, as shown on the page."""
-
     name: str
     method: str
     path: str

@@ -57,7 +57,6 @@ def progress_segments(batch: BatchInfo) -> list[BarPart]:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load the page of one batch."""
     details: ShownBatch = request.read("batches.show", id=request.path_params["id"])
     return {
         **asdict(details),

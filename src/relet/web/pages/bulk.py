@@ -1,7 +1,4 @@
-"""The pages for bulk actions, which change many jobs at once.
-
-One page lists the actions. Another shows one action's progress, its jobs and its Undo button.
-"""
+"""The pages that list bulk actions, and show one action's progress, its jobs and its Undo button."""
 
 from __future__ import annotations
 
@@ -32,7 +29,6 @@ def _load_actions(request: PageRequest) -> PageData:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load the page of one bulk action."""
     action: BulkAction = request.read("bulk.show", id=request.path_params["id"])
     counts = {
         "undone": action.undone,

@@ -97,8 +97,6 @@ BOX = Box(0, 30, 100, 176)
 
 
 class Series(NamedTuple):
-    """One data series of a chart, with its label, its colour and a value for each time step."""
-
     label: str
     tone: str
     values: Sequence[float]

@@ -46,8 +46,6 @@ class Total(NamedTuple):
 
 
 class BudgetSpent(NamedTuple):
-    """A budget, with how much of it has been spent."""
-
     budget: BudgetInfo
     spent: str
     percent: int

@@ -135,7 +135,6 @@ def error_location(request: PageRequest, job_id: UUID) -> str:
 
 
 def load_muted_page(request: PageRequest) -> PageData:
-    """Load the page of known errors that operators have silenced. Their dead letters are resolved automatically."""
     return {"view": "muted", "filter": {}, "muted": request.read("dead.muted").muted}
 
 

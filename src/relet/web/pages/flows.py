@@ -84,7 +84,6 @@ def flow_variables(details: ShownJob) -> PageData:
 
 
 def load_steps_panel(request: PageRequest) -> PageData:
-    """Load the steps panel of a job's page."""
     flow_steps: FlowSteps | None = (
         request.read("jobs.steps", id=request.path_params["id"]) if request.may("jobs.steps") else None
     )
@@ -193,10 +192,7 @@ def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -
 
 
 def _place_on_timeline(request: PageRequest, rows: Sequence[StepBar], now: int) -> tuple[Timeline, list[StepBar]]:
-    """Place a flow's steps on one time axis, together with the flow's attempts and related jobs.
-
-    Returns the timeline of the jobs, and the steps with their positions.
-    """
+    """Return the timeline of a flow's attempts and related jobs, and its steps placed on the same axis."""
     linked = {row.link for row in rows}
     jobs = [
         job_row
@@ -310,10 +306,7 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
 
 
 def decision_of(value: Any) -> str:
-    """Return the word that describes a user's answer to a flow: "approved", "declined" or "answered".
-
-    The first two are used if the event's value is a boolean, or has a boolean field such as `approved`.
-    """
+    """Return "approved" or "declined" for a boolean, or a value with a decision field. Otherwise return "answered"."""
     values = (argument(value, [name] if name else []) for name in DECISION_FIELDS)
     return next(("approved" if value else "declined" for value in values if isinstance(value, bool)), "answered")
 

@@ -116,8 +116,6 @@ rows.
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """A submitted dashboard form."""
-
     operation: AnyOperation
     fields: Mapping[str, Any]
     """The input fields for the operation."""
@@ -148,16 +146,11 @@ class Form:
         )
 
     def to_input(self, **overrides: Any) -> Input:
-        """Return the operation's validated input, with `overrides` applied.
-
-        Raises a usage error if a field is invalid.
-        """
+        """Return the operation's input with `overrides` applied. Raises a usage error if a field is invalid."""
         return convert_input({**self.fields, **overrides}, self.operation.input_type)
 
 
 class FormHandler:
-    """Handles the submissions of all dashboard forms."""
-
     def __init__(self, layout: Layout) -> None:
         self._layout = layout
 

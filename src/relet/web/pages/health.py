@@ -16,7 +16,6 @@ LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succee
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Run all health checks and return the page's data."""
     snapshot = request.cached(load_snapshot)
     queues = snapshot.queues
     all_findings = findings(request.call, snapshot) if request.may("health.doctor") else []

@@ -107,8 +107,6 @@ A healthy worker renews its lease while at least two thirds of it are left.
 
 
 class LeaseStatus(TypedDict):
-    """The status of one running job's lease."""
-
     lease: LeaseInfo
     renewed_seconds: float
     """The time since the last renewal."""
@@ -119,7 +117,6 @@ class LeaseStatus(TypedDict):
 
 
 def lease_statuses(leases: Sequence[LeaseInfo], workers: Sequence[WorkerInfo], now: int) -> list[LeaseStatus]:
-    """Return the status of each lease at `now`."""
     lengths: dict[UUID | None, float] = {worker.id: worker.lease_seconds for worker in workers}
     return [_status(lease, lengths.get(lease.session, 0.0), now) for lease in leases]
 

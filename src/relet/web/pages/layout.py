@@ -48,10 +48,7 @@ View = Callable[[Request, Visitor], Awaitable[Response]]
 
 
 class CachedPage(PageData):
-    """A page's cached data together with the HTML that was last rendered from it.
-
-    An identical request reuses the HTML.
-    """
+    """A page's cached data, with the HTML that was last rendered from it. An identical request reuses the HTML."""
 
     render_key: tuple[object, ...] = ()
     """The user, URL and display preferences for which `html` was rendered."""
@@ -66,10 +63,7 @@ class Layout:
         self.auth = auth
         self._pages = [(compile_path(page.path or "/")[0], page) for page in pages]
         self._unused: frozenset[str] = frozenset()
-        """The names of the pages for features that the app does not use.
-
-        They are cached so that the menu can be drawn without reading the store.
-        """
+        """The result of `unused_pages`, cached so that the menu can be drawn without reading the store."""
         self._navigation = [entry for group in GROUPS for entry in pages if entry.key and entry.group == group]
 
     def find_page(self, address: str) -> tuple[Page, Mapping[str, str], Mapping[str, str]]:

@@ -18,10 +18,7 @@ def _load_breakers(request: PageRequest) -> PageData:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load the page of one concurrency or rate limit.
-
-    A limit can apply separately to each of many keys, such as one per customer. The page lists those keys, paginated.
-    """
+    """Load the page of one limit, with a paginated list of its keys."""
     after = {"after": request.query["after"]} if request.param("after") else {}
     return to_output(request.read("limits.show", name=request.path_params["name"], limit=KEYS_PER_PAGE, **after))
 

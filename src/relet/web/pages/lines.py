@@ -26,10 +26,7 @@ def _load_all(request: PageRequest) -> PageData:
 
 
 def _load_line(request: PageRequest) -> PageData:
-    """Load the jobs that share one order key, and therefore run one at a time.
-
-    If they have all finished, the page is empty instead of showing an error.
-    """
+    """Load the jobs of one order key. If they have all finished, the page is empty instead of showing an error."""
     key = request.path_params["key"]
     try:
         return {"key": key, **to_output(request.read("lines.show", key=key))}

@@ -129,10 +129,7 @@ class LiveUpdates:
             yield _encode_event("patch", changed)
 
     async def _wait_for_update(self, source: PageSource) -> bool:
-        """Wait for the next reload of the page's data.
-
-        Return False if reloading has stopped or the server is stopping.
-        """
+        """Wait for the next reload of the data. Return False if reloading has stopped or the server is stopping."""
         updated = asyncio.create_task(source.updated.wait())
         stopping = asyncio.create_task(self._probes.drained.wait())
         try:

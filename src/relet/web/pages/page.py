@@ -47,9 +47,7 @@ class PageRequest:
 
     call: Invocation
     query: Mapping[str, str]
-    """The parameters of the query string."""
     path_params: Mapping[str, str]
-    """The parameters of the URL path."""
     is_refresh: bool = False
     """Whether this is a live update of an open page."""
     _results: dict[Callable[[PageRequest], Any], Any] = field(default_factory=dict[Callable[["PageRequest"], Any], Any])
@@ -60,10 +58,7 @@ class PageRequest:
         return PANEL_TIMEOUT_US * (PROBLEMS_TIMEOUT_FACTOR if self.is_refresh else 1)
 
     def cached(self, load: Callable[[PageRequest], T]) -> T:
-        """Call `load` once per request and cache its result, for data that several panels need.
-
-        An error is cached as well.
-        """
+        """Call `load` once per request and cache its result or its error, for data that several panels need."""
         if load not in self._results:
             try:
                 self._results[load] = load(self)
@@ -75,10 +70,7 @@ class PageRequest:
         return result
 
     def read(self, name: str, /, **params: Any) -> Any:
-        """Run a read-only API operation, such as `jobs.list`, as the current user and return its result.
-
-        Raises Forbidden if the user may not run it.
-        """
+        """Run a read-only operation, such as `jobs.list`, as the current user. Raises Forbidden if the user may not."""
         operation = BY_NAME[name]
         check_permission(operation, self.call.visitor)
         return perform(self.call, operation, convert_input(params, operation.input_type))
@@ -102,8 +94,6 @@ class PanelError(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One page of the dashboard."""
-
     name: str
     path: str
     title: str

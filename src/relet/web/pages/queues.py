@@ -35,7 +35,6 @@ class HourStats(NamedTuple):
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Load the table of all queues."""
     return {**queue_table(request, request.cached(load_queues), _workers(request)), "delayed": _delayed(request)}
 
 
@@ -77,7 +76,6 @@ def _hour_stats(request: PageRequest) -> dict[str, HourStats]:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load the page of one queue."""
     name = request.path_params["name"]
     workers = _workers(request)
     return {

@@ -86,10 +86,7 @@ def result_message(
 
 
 def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:
-    """Format the jobs' new priority or due time for a confirmation message, such as " to high" or " to now".
-
-    Return "" if neither was changed.
-    """
+    """Format the jobs' new priority or due time for a confirmation, as in " to high". Return "" if neither changed."""
     if verb == "snooze" and (time or is_now(fields.get("due", ""))):
         return f" to {time or 'now'}"
     return f" to {fields['priority']}" if verb == "prioritize" and "priority" in fields else ""
@@ -188,7 +185,7 @@ def is_undo_operation(name: str) -> bool:
 
 
 def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form that undoes "resume queue", by pausing or draining the queue again as it was before.
+    """Return the form that pauses or drains the queue again, as it was before.
 
     A budget's pause or closure is left out. Undo would restore it as the user's own, which lifting the budget does not
     end.
@@ -203,9 +200,7 @@ def _undo_queue_resume(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_schedule_resume(noun: str, verb: str, reason: str) -> Inverse:
-    """Return a function that builds the Undo form for "resume schedule" or "enable schedule".
-
-    Clicking Undo pauses or disables the schedule again, with its original reason.
+    """Return a function that builds the form that pauses or disables a schedule again, with its original reason.
 
     `noun` and `verb` name the operation that Undo runs, such as "routines" and "pause". `reason` is the name of the
     status field that holds the original reason.
@@ -239,10 +234,7 @@ def _undo_resolve(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form that undoes a change to a customer's pause or throttle.
-
-    It restores the previous pause or throttle, or removes the new one if there was none before.
-    """
+    """Return the form that restores a customer's previous pause or throttle, or removes the new one if it had none."""
     customer = {"field": str(fields.get("field", "customer")), "value": str(fields["value"])}
     for previous in to_output(request.read("customers.holds").holds):
         if previous["field"] == customer["field"] and previous["value"] in (
@@ -256,11 +248,7 @@ def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_mute(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form behind the Undo button that appears after a user mutes errors.
-
-    Muting an error resolves its dead letters automatically. The form unmutes only the newly muted errors, and reopens
-    their dead letters.
-    """
+    """Return the form that unmutes only the newly muted errors, and reopens the dead letters that muting resolved."""
     already_muted = {cause_info.key for cause_info in request.read("dead.muted").muted}
     causes = [cause for cause in fields.get("causes", ()) if cause not in already_muted]
     return UndoForm("dead.unmute", {"causes": causes, "reopen": "true"}) if causes else None
@@ -290,9 +278,6 @@ _INVERSES: Mapping[str, Inverse] = {
     **{f"{noun}.resume": _undo_schedule_resume(noun, "pause", "pause_reason") for noun in _SCHEDULE_NOUNS},
     **{f"{noun}.enable": _undo_schedule_resume(noun, "disable", "disable_reason") for noun in _SCHEDULE_NOUNS},
 }
-"""Maps a dashboard operation to the function that prepares its Undo button.
-
-Undoing these operations requires an old value, such as the priority that a job had before.
-"""
+"""The functions that prepare the Undo form of each action that needs an old value, such as a job's former priority."""
 
 _UNDO_OPERATIONS = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES, "dead.unmute", "bulk.undo"))

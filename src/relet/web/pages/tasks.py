@@ -1,6 +1,4 @@
-"""The page that lists tasks with their runs, failures and timings, slowest first, and charts for one task
-or for all.
-"""
+"""The page that lists tasks with their runs, failures and timings, slowest first, and charts for one or all of them."""
 
 from __future__ import annotations
 

@@ -58,10 +58,7 @@ class TimelineRow(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """A timeline's rows and axis labels.
-
-    Each row has its bars as (x, width, state, title), with x and width in percent.
-    """
+    """A timeline's rows and axis labels. A row's bars are (x, width, state, title), with x and width in percent."""
 
     rows: list[tuple[TimelineRow, list[tuple[float, float, str, str]]]]
     axis: list[str]

@@ -28,7 +28,6 @@ def _load_deliveries(request: PageRequest) -> PageData:
 
 
 def load_detail_page(request: PageRequest) -> PageData:
-    """Load one delivery with its attempts."""
     details = request.read("webhooks.delivery", id=request.path_params["id"])
     return {"delivery": details.delivery, "tries": details.tries}
 

@@ -48,8 +48,7 @@ _DECODER = msgspec.msgpack.Decoder(WorkCursor)
 class WorkCall:
     """One `POST /work` request, which reports finished jobs, renews the worker's lease and claims new jobs.
 
-    The server also registers and deregisters the worker as needed. Raises UsageError if the request has an invalid
-    `cursor`, the token that the worker got with its previous response.
+    Raises UsageError if the request's cursor is invalid.
     """
 
     def __init__(self, request: WorkRequest) -> None:
@@ -65,10 +64,7 @@ class WorkCall:
 
     @property
     def turn(self) -> WorkTurn | None:
-        """The job results and the request for new jobs from this `POST /work` call, in the server's internal format.
-
-        None for a worker's first call, because the worker is not registered yet.
-        """
+        """The request as a turn, or None for a worker's first call, because it has no session yet."""
         request = self._request
         session = self._cursor.session
         if session is None:

@@ -71,7 +71,6 @@ class RemoteMaintenance:
         self._runner.start()
 
     def close(self) -> None:
-        """Stop the background threads."""
         self._runner.finish(5 * SECOND)
         self._webhooks.drain(1)
         self._webhooks.wait(5)
@@ -131,10 +130,7 @@ POLL_US = 250 * MS
 RECHECK_US = 50 * MS
 """How long after a notification to check once more, for transactions that were still committing and sent none."""
 PAUSE_S = 0.005
-"""The pause after each check for new jobs.
-
-It limits CPU use when many jobs arrive that no remote worker is waiting for.
-"""
+"""The pause after each check for new jobs. It limits CPU use when many arrive that no remote worker is waiting for."""
 
 
 class Waiters:

@@ -79,8 +79,8 @@ class RemoteTask:
 class TurnHost:
     """Collects the logs, progress and costs that a remote worker reports in one request.
 
-    This class stands in for the local worker to which a job's `Context` normally reports. It needs only part of that
-    worker's interface (`RunHost`), because the task itself runs elsewhere.
+    A job's `Context` reports to it in place of a local worker. It needs only part of `RunHost`, because the task itself
+    runs elsewhere.
     """
 
     def __init__(self, worker: str, at: int, field_check: FieldCheck) -> None:
@@ -124,10 +124,7 @@ class RemoteRun(Run):
         return Outcome(left[1], error=f"ran into its {left[1]}")
 
     def delivery(self) -> RemoteJob | Outcome:
-        """Return the job in the form in which it is sent to the remote worker.
-
-        If the job must not start, for example because it was cancelled, return the outcome to save instead.
-        """
+        """Return the job to send, or the outcome to save if it must not start, for example because it was cancelled."""
         if (key_id := key_of(self.claim.args)) is not None:
             postponed = Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})")
             return replace(verdict(postponed, self.now()), started=False)

@@ -75,9 +75,7 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
-    """Register a remote worker, ignoring any of its tasks that this server does not know.
-
-    Returns the id of the registration, and a warning for each ignored task.
+    """Open a session without the tasks that this server does not know. Return its id, and a warning for each of them.
 
     Raises StoreUnavailable if the server knows none of the tasks. That error makes the worker try again, which helps if
     the worker's new code was deployed before the server's.
@@ -195,18 +193,11 @@ def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
 
 
 RESTART_US = HOUR
-"""How long after a worker exits the web server still expects it to restart.
-
-Python workers and the web server both save the app's limits and schedules to the database. During this time, the server
-does not overwrite the values that the worker saved.
-"""
+"""How long after a Python worker exits the server still expects it to restart, and keeps the values that it saved."""
 
 
 def declare_as_server(store: Store, app: App) -> DeclareResult:
-    """Save the app's limits and scheduled tasks to the store. This is the web server's version of `declare`.
-
-    Python workers save the same data at startup. Any values that they saved from their own settings are kept.
-    """
+    """Save the app's limits and scheduled tasks like `declare`, but keep the values that Python workers have saved."""
     kept = _declared_by_others(store) if _has_python_workers(store) else KEEP_NOTHING
     return declare(store, app, replace(app.settings, worker=DECLARED_BY_WEB), kept)
 
