@@ -1,6 +1,4 @@
-"""`relet cluster health`: show which nodes respond, which is the leader, and whether the cluster can lose
-another node.
-"""
+"""`relet cluster health`: show which nodes respond, which one leads, and whether the cluster can lose another."""
 
 from __future__ import annotations
 

@@ -10,8 +10,6 @@ from relet.operations.not_found import Missing
 
 
 class Exit(IntEnum):
-    """The exit statuses of `relet`."""
-
     OK = 0
     JOB_FAILED = 1
     """The job that the command ran or waited for has failed or was cancelled."""

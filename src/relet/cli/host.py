@@ -68,9 +68,7 @@ class CommandHost(ExitStack):
 
     @cached_property
     def store(self) -> Store:
-        """The open store. Raises CommandError if its SQLite file does not exist, and StoreError if it
-        cannot be opened.
-        """
+        """The open store. Raises CommandError if its SQLite file is missing, and StoreError if it cannot be opened."""
         return self.enter_context(open_target_store(self.settings, self._out, create=self.creates_store))
 
     @property
@@ -150,10 +148,7 @@ class CommandHost(ExitStack):
             return app._enqueue_built_jobs(jobs)
 
     def producer(self) -> App:
-        """Return an App through which to enqueue jobs in the command's database.
-
-        This is the user's App if there is one, and otherwise an App without tasks.
-        """
+        """Return the App through which to enqueue: the user's if there is one, or else an App without tasks."""
         from relet.app import App
 
         app = self.app or App(settings=self.settings)
@@ -172,22 +167,15 @@ class CommandHost(ExitStack):
             self._out.info(f"store {self.settings.whole_url}")
 
     def perform(self, operation: Operation[T], /, **inputs: Any) -> T:
-        """Run an operation (a query or action, such as `jobs.cancel`) and return its result. Inputs that are None are
-        omitted.
-        """
+        """Run an operation, such as `jobs.cancel`, and return its result. Inputs that are None are omitted."""
         return self._invoke(operation, inputs)[0]
 
     def perform_with_args(self, operation: Operation[T], /, **inputs: Any) -> T:
-        """Run an operation (a query or action, such as `jobs.cancel`) with inputs from the command line.
-
-        Each input is taken from the command-line argument of the same name, unless you pass it as a keyword argument.
-        """
+        """Run an operation. Each input that you do not pass comes from the command-line argument of the same name."""
         return self.perform_traced(operation, **inputs)[0]
 
     def perform_traced(self, operation: Operation[T], /, **inputs: Any) -> tuple[T, AuditDetails]:
-        """Run an operation as `perform_with_args` does. Return its result, and the details that it wrote to the audit
-        log.
-        """
+        """Like `perform_with_args`, but also return the details that the operation wrote to the audit log."""
         fields = operation.input_type.__struct_fields__
         flags = vars(self._args)
         # The flag `--for` must be a duration, such as "2h".

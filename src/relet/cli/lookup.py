@@ -31,9 +31,7 @@ if TYPE_CHECKING:
 
 PACKAGE = Path(relet.__file__).parent
 DEFAULT_MODULES = ("app", "tasks", "main")
-"""The modules in the current directory that are searched for an App first. Next comes the `tasks` module of each
-package.
-"""
+"""The modules in the current directory that are searched for an App first, before each package's `tasks` module."""
 
 
 class FoundApp(msgspec.Struct, frozen=True):
@@ -207,9 +205,7 @@ def _default_modules() -> list[str]:
 
 
 def _mentions_relet(file: Path) -> bool:
-    """Return whether the file's text contains "relet". This keeps the search for an App from importing an unrelated
-    program.
-    """
+    """Return whether the file contains "relet". This keeps the search from importing an unrelated program."""
     return b"relet" in file.read_bytes()
 
 

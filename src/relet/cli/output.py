@@ -76,8 +76,6 @@ PLAIN = Style(colour=False, glyphs=False)
 
 
 class Column(msgspec.Struct, frozen=True):
-    """A table column, with its title and a function that produces its cells."""
-
     title: str
     text: Callable[[Any], object]
     """A function that returns the cell value for a record."""
@@ -85,9 +83,7 @@ class Column(msgspec.Struct, frozen=True):
     flexible: bool = False
     """Whether the cells may be truncated on a narrow screen."""
     optional: bool = False
-    """Whether this column may be dropped if the table is still too wide after truncating cells. The rightmost goes
-    first.
-    """
+    """Whether the column may be dropped if truncating cells is not enough. The rightmost goes first."""
     state: bool = False
     """Whether the cells are state names, which get a glyph and a colour."""
 
@@ -220,18 +216,13 @@ class Output(msgspec.Struct, frozen=True):
             self.info(empty)
 
     def page(self, key: str, records: Sequence[Record], columns: Sequence[Column], empty: str, before: object) -> None:
-        """Print one page of a list, as `Output.records` does.
-
-        `before` is the next page's cursor, or None on the last page.
-        """
+        """Print one page of a list, as `records` does. `before` is the next page's cursor, or None on the last page."""
         self.records(key, records, columns, empty, next=before)
         if before and self.form == "text":
             self.info(f"there may be more: --before {before}")
 
     def record(self, record: Record, lines: Callable[[], Iterable[str]]) -> None:
-        """Print one record. In JSON format it is printed as an object. In text format, the function `lines` supplies
-        the lines.
-        """
+        """Print one record as a JSON object or, in text format, as the result of the function `lines`."""
         if self.form == "text":
             for line in lines():
                 self.line(line)

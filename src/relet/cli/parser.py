@@ -50,9 +50,7 @@ class Parser(argparse.ArgumentParser):
         self.has_host = False
 
     suggests_app_flag = False
-    """Whether the error for an unexpected positional argument should suggest `-A`, the flag that names the App's
-    module.
-    """
+    """Whether the error for an unexpected positional argument should suggest `-A`."""
 
     flag_hints: Mapping[str, str] = MappingProxyType({})
     """What to do instead of passing a flag that users know from another program."""
@@ -81,7 +79,6 @@ class Parser(argparse.ArgumentParser):
         return f"\nexplained by --help-all:\n{flag_list}\n"
 
     def set_handler(self, run: Handler) -> Parser:
-        """Set `run` as the handler of this command."""
         self.set_defaults(run=run, leaf=self)
         return self
 
@@ -145,10 +142,7 @@ class Parser(argparse.ArgumentParser):
         self.usage_error(f"there is no flag {flag!r}", None if hint else closest_match(name, flags), hint)
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
-        """Print a usage error and exit with status 2.
-
-        The error includes "Did you mean …?" if there is a `suggestion`, and otherwise the text `fallback_hint`.
-        """
+        """Print a usage error with "Did you mean …?", or else with `fallback_hint`, and exit with status 2."""
         hint = f"Did you mean {suggestion!r}?" if suggestion else fallback_hint
         lines = (f"relet: {printable(message)}", *([hint] if hint else []), f"See: {self.prog} --help")
         self.exit(2, "\n  ".join(lines) + "\n")
@@ -230,7 +224,6 @@ def _suggest_choice(word: str, known: list[str]) -> str | None:
 
 
 def positive_int(text: str) -> int:
-    """Parse a flag's value as a positive integer."""
     text = re.sub(r"(?<=\d),(?=\d{3}\b)", "", text.strip())
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of at least 1")

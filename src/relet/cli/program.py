@@ -92,10 +92,7 @@ def run(argv: Sequence[str] | None) -> int:
 
 
 def _print_uncaught(_kind: type[BaseException], error: BaseException, _traceback: object) -> None:
-    """Print an uncaught exception with secrets redacted.
-
-    If a worker fails to start, Python's default traceback could otherwise put secrets into its log.
-    """
+    """Print an uncaught exception with secrets redacted, so that a worker that fails to start does not log them."""
     from relet.formats.redact import print_redacted
 
     print_redacted(error)
@@ -172,7 +169,5 @@ def _call_handler(args: Namespace, out: Output) -> int | None:
 
 
 def _discard_stdout() -> None:
-    """Redirect stdout to /dev/null after its reader (such as `head`) has exited, so that the final flush
-    cannot fail.
-    """
+    """Redirect stdout to /dev/null after its reader (such as `head`) has exited, so the final flush cannot fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

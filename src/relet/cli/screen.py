@@ -29,8 +29,6 @@ _CODES = sorted(_KEY_NAMES, key=len, reverse=True)
 
 
 class Screen:
-    """A terminal in full-screen mode."""
-
     def __init__(self, stdin: TextIO, stdout: TextIO) -> None:
         self._in = stdin.fileno()
         self._out = stdout
@@ -53,10 +51,7 @@ class Screen:
         self._out.flush()
 
     def key(self, seconds: float) -> str | None:
-        """Wait up to `seconds` for a key.
-
-        Return its character, a name such as "up" for a special key, or None on timeout.
-        """
+        """Wait for a key. Return its character, a name such as "up" for a special key, or None on timeout."""
         if not self._typed:
             if not select.select([self._in], [], [], max(0.0, seconds))[0]:
                 return None

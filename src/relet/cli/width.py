@@ -5,9 +5,7 @@ from typing import TextIO
 
 
 def terminal_width(stream: TextIO) -> int | None:
-    """Return the width from COLUMNS if that is set, else the terminal's width, or None if the stream is not
-    a terminal.
-    """
+    """Return COLUMNS if it is set, or else the terminal's width, or None if the stream is not a terminal."""
     columns = os.environ.get("COLUMNS", "")
     if columns.isdecimal() and int(columns) > 0:
         return int(columns)

@@ -110,10 +110,7 @@ def run_undo(host: CommandHost, args: Namespace, out: Output) -> int:
 
 
 def _run_to_completion(host: CommandHost, out: Output, action: BulkAction) -> int:
-    """Run the bulk action chunk by chunk until it has finished, printing progress every second.
-
-    Return the exit status.
-    """
+    """Run the bulk action chunk by chunk, printing progress every second, and return the exit status."""
     while action.ended_at is None:
         out.info(f"{action.id} {_progress_text(action)}")
         until = host.clock.steady() + SECOND

@@ -65,7 +65,6 @@ def configure(parser: Parser) -> None:
 
 
 def add_queue_flags(parser: Parser) -> None:
-    """Add the `--priority` and `--queue` flags."""
     parser.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
     parser.add_argument("--queue", help="use this queue instead of the task's own")
 
@@ -149,10 +148,7 @@ def find_optional_app(args: Namespace, out: Output) -> tuple[App | None, Setting
 
 
 def parse_task_call(app: App | None, args: Namespace, out: Output) -> dict[str, Any]:
-    """Parse the task and its arguments from the command line, and return the task's full name and the arguments.
-
-    Raises NotFound and UsageError.
-    """
+    """Return the task's full name and its arguments from the command line. Raises NotFound and UsageError."""
     try:
         task = None if app is None else find_task(app.tasks, args.task)
     except NotFound as error:

@@ -46,8 +46,6 @@ _CALL_POSITION = re.compile(r"^call \d+: ")
 
 
 class FileEnqueuer:
-    """Enqueues the rows of the file that the command line names."""
-
     def __init__(self, host: CommandHost, args: Namespace, out: Output) -> None:
         self._host = host
         self._app = host.producer()
@@ -309,9 +307,7 @@ class _CsvFile:
             raise UsageError(f"Line {line} is not valid CSV: {error}. Check its quotes.") from None
 
     def _argument_names(self, header: Sequence[str], line: int) -> list[str | None]:
-        """Return the name of the task parameter that each CSV column fills. It is None for an ignored or untitled
-        column.
-        """
+        """Return the task parameter that each column fills, or None for an ignored or untitled column."""
         names: list[str | None] = []
         for title in map(str.strip, header):
             if not title or _normalize_title(title) in self._ignored:

@@ -181,10 +181,7 @@ def _typo_hint(suggestion: str | None, undo: str | None) -> str:
 
 
 def _queues_in_use(store: Store) -> set[str]:
-    """Return the names of the queues that are in use.
-
-    A queue is in use if it has jobs or a setting, or if a live worker lists it by name.
-    """
+    """Return the names of the queues that have jobs or a setting, or that a live worker lists by name."""
     named = {name for row in store.insights.sessions() for name in WorkerInfo.of(row).queues}
     return {row.name for row in store.insights.queues(1)} | named - {"*"}
 

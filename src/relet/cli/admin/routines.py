@@ -134,10 +134,7 @@ def columns(now: int, noun: str = "routine") -> list[Column]:
 
 
 def _next_due_text(routine: RoutineStatus, now: int) -> str:
-    """Format when a periodic task is next due, such as "in 3m".
-
-    The result is "3m ago" if that time has passed but no worker has created the job yet.
-    """
+    """Format when a periodic task is next due: "in 3m", or "3m ago" if no worker has created the job yet."""
     due_at = routine.next_due_at or (routine.next_trial_at if routine.mode != "triggered" else None)
     return ago(due_at, now) + (" ago" if due_at is not None and to_epoch_us(due_at) <= now else "")
 

@@ -50,7 +50,6 @@ def run(host: CommandHost, _args: Namespace, out: Output) -> None:
 
 
 def lines(report: Status, settings: Settings, out: Output) -> Iterator[str]:
-    """Format the status as lines of text."""
     now = to_epoch_us(report.now)
     # Two processes can open different files by the same relative path.
     yield out.style.dim(safe_text(settings.whole_url if sqlite_file(settings.url) else report.url))

@@ -163,9 +163,7 @@ class Machines:
         return self.until("a leader", poll)
 
     def digests(self) -> dict[int, str]:
-        """Return a hash of all tables for each of the three replicas, taken at the same position in the replication
-        log.
-        """
+        """Return a hash of all tables for each replica, taken at the same position in the replication log."""
         return self.until(
             "three hashes", lambda: digests if len(digests := self.nodes.compare()) == len(NODES) else None
         )

@@ -40,9 +40,7 @@ class ClusterProof(msgspec.Struct, frozen=True):
     succeeded: int
     """The number of jobs that have succeeded according to every replica."""
     lost: int
-    """The number of jobs whose enqueue was confirmed, but that are missing from at least one node's copy of the
-    database.
-    """
+    """The number of jobs whose enqueue was confirmed, but that are missing from at least one replica."""
     run_again: int
     run_by: dict[str, int]
     copies_equal: bool
@@ -113,8 +111,6 @@ def _keep_running(machines: Machines, out: Output) -> None:
 
 
 class ClusterScenario:
-    """Runs the steps of the cluster demo, and prints its observations."""
-
     def __init__(self, machines: Machines, form: Mapping[str, str], out: Output) -> None:
         self._machines = machines
         self._form = form

@@ -1,10 +1,8 @@
 """`relet demo`: run real jobs, kill and pause workers, and verify that no work was lost.
 
 workload.py    the tasks, and the ledger file in which they record their effects
-processes.py   the supervised processes, and the faults that are injected into them
-scenario.py    the sequence of the demo
-scenario.py       the final checks of the ledger and the results
-processes.py     the output: a live screen, plain lines or JSON events
+processes.py   the supervised processes, the faults that are injected into them, and the output
+scenario.py    the sequence of the demo, and the final checks of the ledger and the results
 """
 
 from __future__ import annotations

@@ -122,10 +122,7 @@ class DemoSupervisor:
         }
 
     def workers(self) -> list[SlotInfo]:
-        """Return the status of the workers.
-
-        Raises StoreUnavailable if the supervisor has exited or a worker cannot start.
-        """
+        """Return the workers' status. Raises StoreUnavailable if the supervisor has exited or a worker cannot start."""
         if self._supervisor is None or self._supervisor.poll() is not None:
             raise StoreUnavailable(
                 f"The supervisor has exited: {self._last_log_line()}\nThe submitted jobs are still in the store."
@@ -160,10 +157,7 @@ class DemoSupervisor:
         os.kill(pid, signal.SIGKILL)
 
     def shut_down(self) -> int:
-        """Send SIGTERM to the supervisor and wait for it.
-
-        Return its exit status, which is 0 if all jobs could finish.
-        """
+        """Send SIGTERM to the supervisor, and return its exit status, which is 0 if all jobs could finish."""
         for pid in tuple(self.paused):
             self.resume(pid)
         if self._supervisor is None:
@@ -183,18 +177,11 @@ class Kill:
 
     at: int
     fences: dict[str, int]
-    """The run number of each job that the killed worker was running, by the job's idempotency key.
-
-    Every start of a job raises its run number (its fencing token). A higher number shows that the job restarted after
-    the kill.
-    """
+    """The fence of each job that the killed worker was running, by idempotency key. A higher one shows a restart."""
     rerun: Effect | None = None
 
     def find_rerun(self, ledger: list[Effect]) -> bool:
-        """Return whether any job of the killed worker has run again, and save the first such run in `self.rerun`.
-
-        `ledger` is the demo's log of job runs.
-        """
+        """Return whether any job of the killed worker has run again, and save the first such run in `self.rerun`."""
         reruns = [e for e in ledger if e.fence > self.fences.get(e.key, 2**62) and e.at >= self.at]
         self.rerun = min(reruns, key=lambda effect: effect.at, default=None)
         return self.rerun is not None
@@ -220,9 +207,7 @@ class FaultInjector:
 
     @property
     def refused(self) -> int:
-        """The number of writes that the store rejected because the worker's lease had expired, as reported by the
-        workers.
-        """
+        """The number of writes that the workers have reported as rejected because their lease had expired."""
         return self.store.insights.event_counts().get(FENCED_EVENT, 0)
 
     def kill(self) -> bool:
@@ -263,9 +248,7 @@ class FaultInjector:
         return self._resume_after_lapse(worker, pid, session_id)
 
     def _busiest(self) -> tuple[str, int, bytes] | None:
-        """Return the name, process id and database id of the worker that is running the most jobs, or None if all are
-        idle.
-        """
+        """Return the name, process id and session id of the worker with the most jobs, or None if all are idle."""
         names = {slot.pid: slot.name for slot in self.supervisor.workers()}
         busy = [
             candidate
@@ -279,10 +262,7 @@ class FaultInjector:
         return [lease for lease in self.store.insights.leases() if lease.session_id == session_id]
 
     def _freeze(self, pid: int) -> None:
-        """Freeze a worker, but not during a write.
-
-        SQLite allows one writer, so a frozen writer would block all others.
-        """
+        """Freeze a worker, but not during a write, because a frozen writer would block all others on SQLite."""
         file = sqlite_file(self.supervisor.url)
         self.supervisor.pause(pid)
         while not _wait_until_frozen(pid) or (
@@ -293,11 +273,7 @@ class FaultInjector:
             self.supervisor.pause(pid)
 
     def _resume_after_lapse(self, worker: str, pid: int, session_id: bytes) -> bool:
-        """Wait for the frozen worker's lease to expire, then resume the worker.
-
-        Return True if the worker then tried to write to a job that it no longer owned, and the store rejected the
-        write.
-        """
+        """Resume the frozen worker once its lease has expired. Return True if the store then rejected its write."""
         before = self.refused
         if self._wait_until(lambda: all(session.id != session_id for session in self.store.insights.sessions())):
             message = f"The lease of worker {worker} has lapsed; its jobs were requeued"
@@ -398,10 +374,7 @@ class Display:
             self.report(event, message, **facts)
 
     def progress(self, done: int, total: int, workers: Mapping[str, str], **counts: int) -> None:
-        """Report progress.
-
-        The live screen is redrawn on every call, whereas a line is printed at most every two seconds.
-        """
+        """Redraw the live screen, or else print a line at most every two seconds."""
         now = self.clock.steady()
         if self.live:
             self._draw(done, total, workers, counts)

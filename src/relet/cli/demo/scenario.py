@@ -70,10 +70,7 @@ class Proof:
     are recognized by the job's idempotency key.
     """
     effects_contradicting: int
-    """The number of repeated side effects in which two runs of a job gave different results.
-
-    This must be 0, because the demo's tasks are deterministic.
-    """
+    """The number of repeated side effects whose results differ. It must be 0, because the tasks are deterministic."""
     lost: int
     """The number of jobs that are missing from the store, or were cancelled."""
     unfinished: int
@@ -153,10 +150,7 @@ def prove(
     direct: ExpectedResults,
     fault_stats: Mapping[str, Any],
 ) -> Proof:
-    """Compute the demo's final counts from the store and from `ledger`, the file in which jobs log their side effects.
-
-    `fault_stats` holds the counts of the injected faults.
-    """
+    """Compute the final counts from the store, the ledger and the counts of the injected faults."""
     rows = {job.job_id: insights.job(job.job_id) for job in submitted}
     states = Counter(row.state if row else None for row in rows.values())
     dead = {job_id for job_id, row in rows.items() if row and row.state is State.DEAD}
@@ -210,15 +204,11 @@ class ExpectedResults:
         self._paths = paths
 
     def compare(self, results: Mapping[str, str]) -> int:
-        """Return how many of the demo jobs' results are wrong.
-
-        This first waits for the background processes that compute the expected results.
-        """
+        """Wait for the expected results, and return how many of the jobs' results are wrong."""
         expected = dict(zip(self._paths, self._digests, strict=True))
         return sum(expected[path.partition("#")[0]] != _result_digest(text) for path, text in results.items())
 
     def close(self) -> None:
-        """Stop the processes that compute the expected results."""
         self._pool.shutdown(cancel_futures=True)
 
 
@@ -327,10 +317,7 @@ class Scenario:
         return prove(self.store.insights, self.submitted, self._ledger(), direct, self._fault_stats(status))
 
     def submit(self) -> None:
-        """Enqueue the demo's jobs.
-
-        There is one job for each source file of the standard library, plus some jobs that fail at first.
-        """
+        """Enqueue one job for each source file of the standard library, plus some jobs that fail at first."""
         paths = [str(path) for path in workload.sources()]
         calls: list[Any] = [workload.measure.call(path) for path in paths]
         started_at = self.clock.steady()

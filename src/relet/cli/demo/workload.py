@@ -29,8 +29,6 @@ app = App()
 
 @dataclass(frozen=True)
 class Measured:
-    """The measurements of one source file."""
-
     lines: int
     tokens: int
     sha256: str
@@ -40,7 +38,7 @@ class Measured:
 
 @dataclass(frozen=True)
 class Effect:
-    """One line of the ledger, the file in which each run of a demo job logs its side effect."""
+    """One line of the ledger."""
 
     key: str
     """The idempotency key, which is the same for all runs of a job."""
@@ -95,7 +93,7 @@ def digest(result: Measured) -> str:
 
 
 def record_effect(ctx: Context, started_at: int, result_digest: str) -> None:
-    """Append a line for this run to the ledger, the file that represents the demo jobs' side effects."""
+    """Append a line for this run to the ledger."""
     effect = Effect(ctx.idempotency_key, ctx.lease.token, started_at, os.getpid(), result_digest)
     line = json.dumps(asdict(effect)).encode() + b"\n"
     ledger = os.open(os.environ[LEDGER_VARIABLE], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
@@ -106,17 +104,13 @@ def record_effect(ctx: Context, started_at: int, result_digest: str) -> None:
 
 
 def read_effects(ledger: Path) -> Iterator[Effect]:
-    """Read the ledger, the file in which each run of a demo job logs its side effect."""
     if ledger.exists():
         for line in ledger.read_text().splitlines():
             yield Effect(**json.loads(line))
 
 
 def sources() -> list[Path]:
-    """List the source files of this Python's standard library.
-
-    Tests are excluded, because some installations lack them.
-    """
+    """List the source files of the standard library, without its tests, which some installations lack."""
     root = Path(sysconfig.get_paths()["stdlib"])
     excluded = {"site-packages", "test", "tests"}
     return sorted(path for path in root.rglob("*.py") if excluded.isdisjoint(path.relative_to(root).parts))

@@ -64,8 +64,7 @@ class Tools:
     """The Relet operations, such as listing or retrying jobs, that one AI assistant may call as MCP tools."""
 
     def __init__(self, app: App, name: str, role: Role, scopes: Sequence[str] = (), token: str = "") -> None:
-        """Select the tools that the assistant may use, according to its role and its `scopes` (name patterns such as
-        "jobs.*").
+        """Select the tools that the assistant's role and `scopes` (name patterns such as "jobs.*") allow.
 
         An API `token` can restrict the tools further, and supplies the caller's name. Without `scopes`, the token's own
         scopes also select the queries.
@@ -87,10 +86,7 @@ class Tools:
             if requested.may(operation.name, operation.role) and visitor.may(operation.name, operation.role)
         ]
         self.by_name = {operation.name.replace(".", "_").replace("-", "_"): operation for operation in offered}
-        """The queries and actions that are offered, by tool name.
-
-        Tool names have "_" instead of "." and "-", so that all model providers accept them.
-        """
+        """The operations by tool name, which has "_" for "." and "-" so that all model providers accept it."""
         if not offered:
             raise UsageError(
                 "The MCP server has no tools to offer, because the API token in RELET_TOKEN does not permit any of the "
@@ -126,10 +122,7 @@ class Tools:
         return text
 
     def _visitor(self, store: Store) -> Visitor:
-        """Return the identity and role of the AI assistant.
-
-        Its API token is checked each time, in case it was revoked.
-        """
+        """Return the assistant's identity and role. Its API token is checked each time, in case it was revoked."""
         if not self._token:
             return self._default_visitor
         row = store.find_token(tokens.hash_of(self._token))

@@ -204,10 +204,7 @@ def _link_to_follow(args: Namespace) -> ReleaseLink | None:
 
 
 def _select_programs(only: Sequence[str] | None) -> list[Program]:
-    """Return the programs that `relet up` is configured to run, or only the ones named in `only`.
-
-    Raises SettingsError.
-    """
+    """Return the configured programs, or only the ones named in `only`. Raises SettingsError."""
     from relet.supervise.config import programs
 
     by_name = {program.name: program for program in programs(Path.cwd())}
@@ -257,9 +254,7 @@ def _supervise(
 
 
 def _start_daemon(args: Namespace, out: Output) -> None:
-    """Start the supervisor as a background process in a new session, and wait until its processes are up or have
-    failed.
-    """
+    """Start the supervisor in the background, in a new session, and wait until its processes are up or have failed."""
     state_dir = state_dir_of(args)
     clock = SystemClock()
     state_dir.prepare()

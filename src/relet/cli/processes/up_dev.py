@@ -22,10 +22,7 @@ ENV_FILES = (".env", ".env.local")
 """The environment files, lowest precedence first. Variables that were already set at startup override both."""
 POLL_INTERVAL_US = 300 * MS
 IDLE_FACTOR = 30
-"""Between scans, the file watcher sleeps at least this many times as long as the last scan took.
-
-This limits its CPU use in large projects.
-"""
+"""To limit its CPU use, the file watcher sleeps at least this many times as long as its last scan took."""
 _SKIPPED_FOLDERS = frozenset({"venv", "node_modules", "site-packages", "__pycache__"})
 """Folders that are not scanned for source files. Folders whose names start with a dot are skipped too."""
 _SUFFIXES = (".py", ".toml")
@@ -47,10 +44,7 @@ class DevEnvironment:
         self._managed: frozenset[str] = frozenset()
 
     def read(self) -> list[str]:
-        """Reread the .env files, update the environment, and return the names of the files that exist.
-
-        Raises UsageError.
-        """
+        """Update the environment from the .env files, and return the names of those that exist. Raises UsageError."""
         existing = [file for file in self._files if file.is_file()]
         values = dict(self._defaults)
         for file in existing:
@@ -80,7 +74,6 @@ class AutoReloader:
         Thread(target=self._watch, name="relet-watch", daemon=True).start()
 
     def close(self) -> None:
-        """Stop watching the source files for changes."""
         self._stop.set()
 
     def _watch(self) -> None:

@@ -22,10 +22,7 @@ from relet.store.cluster.open import local_connection
 
 @contextmanager
 def keep_node_running(url: str, printer: ConsolePrinter) -> Generator[None]:
-    """Keep this machine's database cluster node running during the `with` block. Raises SettingsError.
-
-    The node is started whenever it is down.
-    """
+    """Start this machine's node whenever it is down during the block. Raises SettingsError."""
     cluster = locate(url)
     done = Event()
     folder = cluster.folder(cluster.local_node())

@@ -109,10 +109,7 @@ def run_status(args: Namespace, out: Output) -> int:
 
 
 def _all_ready(slots: Iterable[SlotInfo]) -> bool:
-    """Return whether `relet up` has finished starting its processes.
-
-    At least one process must be up, and none may be launching, waiting to restart, or errored.
-    """
+    """Return whether at least one process is up, and none is launching, waiting to restart, or errored."""
     states = {slot.state for slot in slots}
     return not states & {"launching", "waiting", "errored"} and bool(states & {"online", "standby"})
 
@@ -208,7 +205,7 @@ class Console:
         self._lines = LineWriter[str](self._write)
 
     def print(self, slot: str, line: bytes) -> None:
-        """Queue one line of output from the supervised process named `slot`."""
+        """Queue one line of a slot's output."""
         text = line.decode(errors="replace").rstrip()
         self._lines.add(json_line(slot, text) if self._as_json else f"{self._names(slot)} {text}")
 
@@ -237,7 +234,7 @@ class ConsolePrinter:
         """A stream for the supervisor's own log lines."""
 
     def line(self, slot: str, line: bytes) -> None:
-        """Write one line of output from the supervised process named `slot`, without blocking."""
+        """Write one line of a slot's output, without blocking."""
         if self._console is not None:
             self._console.print(slot, line)
         if self._logs is not None:
