@@ -218,11 +218,7 @@ def _record_error(span: Span, error: BaseException) -> None:
 
 
 def _parent_and_links(ctx: Context) -> tuple[TraceContext, list[Link]]:
-    """Return the parent context and the links for the span of a job's run.
-
-    The first run of a job without a delay continues the trace that enqueued the job. Any other run starts a new trace,
-    with a link to the enqueuing span. In both cases, the context has the baggage of the enqueuing code.
-    """
+    """Return the parent context and the links for the span of a job's run, by the rules that `instrument` describes."""
     carrier = decode_trace(ctx.trace)
     origin = propagate.extract(carrier, TraceContext())
     if ctx.lease.token == 1 and DELAYED not in carrier:

@@ -113,9 +113,7 @@ def pytest_runtest_makereport() -> Generator[None, Any]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Record that pytest is running before any test module is imported, so that import-time code counts as
-    test code.
-    """
+    """Record that pytest is running before any test module is imported, so import-time code counts as test code."""
     SESSIONS.append(early_config)
     early_config.add_cleanup(lambda: SESSIONS.remove(early_config))
 

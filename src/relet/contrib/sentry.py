@@ -146,10 +146,7 @@ def _tag_scope(scope: sentry_sdk.Scope, task: str, **tags: object) -> None:
 
 
 def _redact_event(event: Event, _hint: Hint) -> Event:
-    """Hide secrets in a Sentry event that is sent while a job runs.
-
-    This covers the event's messages, breadcrumbs, source lines and local variables.
-    """
+    """Hide secrets in the messages, breadcrumbs, source lines and local variables of an event from a running job."""
     data = cast("dict[str, Any]", event)
     _redact_keys(data, "message", "logentry")
     for breadcrumb in data.get("breadcrumbs", {}).get("values", ()):
@@ -172,10 +169,7 @@ def _redact_keys(data: dict[str, Any], *keys: str) -> None:
 
 
 def _omit_thread_stack(event: Event, _hint: Hint) -> Event:
-    """Stop Sentry from attaching the current call stack to a message that Relet sends.
-
-    The local variables on that stack contain the unredacted error.
-    """
+    """Keep the current call stack out of Relet's messages, because its local variables hold the unredacted error."""
     event.setdefault("threads", {"values": []})
     return event
 

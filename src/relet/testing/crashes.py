@@ -38,12 +38,7 @@ FAULTS = (Fault("a kill", True, False), Fault("a cancel", False, True), Fault("a
 
 
 class CrashTrials(Generic[R]):
-    """The implementation of `Harness.crash_everywhere`, which runs a flow many times with one simulated fault in each
-    run.
-
-    A fault is a killed worker, a cancellation, or both. Each fault is tried just before and just after each step is
-    saved.
-    """
+    """The implementation of `Harness.crash_everywhere`."""
 
     def __init__(
         self,
@@ -59,17 +54,10 @@ class CrashTrials(Generic[R]):
         self._work = work
         self._skip_ahead = skip_ahead
         self._boundaries: list[str] = []
-        """The names of the points at which a fault can be injected, as found in the latest run of the flow.
-
-        There is one such point before and one after each step is stored.
-        """
+        """The names of the boundaries in the latest run of the flow."""
 
     def run_all(self, reset: Callable[[], object], check: Callable[[Job[R]], object]) -> int:
-        """Crash-test the flow, and return how many times it was run.
-
-        The first run is undisturbed. Each later run simulates one fault, such as a killed worker, just before or after
-        a step is saved. Every fault is tried at every such point.
-        """
+        """Run the flow undisturbed, and then once for each fault at each boundary. Return the number of runs."""
         reset()
         check(first := self._run_trial(-1, FAULTS[0]))
         expected = self._final_outcome(first)
@@ -141,8 +129,7 @@ class CrashTrials(Generic[R]):
     def _final_outcome(self, job: Job[R]) -> tuple[State, Any]:
         """Return the final state and result of a flow's job.
 
-        Raises AssertionError in two cases: the flow failed permanently before its first step, or its undo job failed
-        permanently.
+        Raises AssertionError if the flow failed permanently before its first step, or its undo job failed permanently.
         """
         with self._app._shared_store.use() as store:
             row = store.insights.job(job.id.bytes)

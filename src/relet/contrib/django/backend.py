@@ -114,9 +114,7 @@ class Backend(BaseTaskBackend):
         return results.stored_result(info, job.attempts if info.claims else ())
 
     def check(self, **_kwargs: Any) -> list[checks.CheckMessage]:
-        """Report an error if `relet.contrib.django` is not in INSTALLED_APPS, because it provides the tables and the
-        worker.
-        """
+        """Report an error if INSTALLED_APPS lacks `relet.contrib.django`, which provides the tables and the worker."""
         if apps.is_installed("relet.contrib.django"):
             return []
         hint = 'Add "relet.contrib.django" to INSTALLED_APPS.'

@@ -1,4 +1,4 @@
-"""Read Relet's configuration from the Django settings DATABASES and RELET.
+"""Read Relet's configuration from the Django settings DATABASES and RELET. Invalid settings raise SettingsError.
 
 They determine where jobs are stored and which modules contain tasks. RELET can also hold any Relet setting by name.
 """
@@ -29,10 +29,7 @@ _UTC_NAMES = ("UTC", "GMT", "UCT", "Universal", "Zulu")
 
 
 def load() -> tuple[Settings, str | None]:
-    """Return Relet's settings, and the alias of the Django database that stores the jobs.
-
-    The alias is None if jobs are stored elsewhere. Raises SettingsError if the settings are invalid.
-    """
+    """Return Relet's settings, and the alias of the Django database that stores the jobs, or None if none does."""
     configured = _read_relet_setting()
     loaded = Settings.load()
     given = {key: Given(value, "settings.RELET") for key, value in configured.items() if key not in _DJANGO_ONLY_KEYS}
@@ -47,10 +44,7 @@ def load() -> tuple[Settings, str | None]:
 
 
 def imports() -> Sequence[str]:
-    """Return the task modules listed in `RELET["imports"]`, which a worker would not import otherwise.
-
-    Raises SettingsError if `settings.RELET` is invalid.
-    """
+    """Return the task modules listed in `RELET["imports"]`, which a worker would not import otherwise."""
     names = _read_relet_setting().get("imports", ())
     return [names] if isinstance(names, str) else names
 
@@ -64,18 +58,14 @@ def atomic_database() -> tuple[str, str]:
 def cron_zone() -> str | None:
     """Return the default time zone for cron schedules, from `RELET["cron_tz"]`.
 
-    Without that setting, the result is "UTC" if the site uses UTC, and otherwise None. Raises SettingsError if
-    `settings.RELET` is invalid.
+    Without that setting, the result is "UTC" if the site uses UTC, and otherwise None.
     """
     site_uses_utc = (settings.TIME_ZONE or "UTC").removeprefix("Etc/") in _UTC_NAMES
     return _read_relet_setting().get("cron_tz", "UTC" if site_uses_utc else None)
 
 
 def inline_tests() -> bool:
-    """Return whether tests run each job as soon as it is enqueued.
-
-    Raises SettingsError if `settings.RELET` is invalid.
-    """
+    """Return whether tests run each job as soon as it is enqueued."""
     return bool(_read_relet_setting().get("inline_tests"))
 
 

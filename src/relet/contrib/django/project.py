@@ -47,9 +47,7 @@ class ProjectApp(App):
         """The test harness that holds the running test's jobs, or None if the test has not used the app yet."""
         self._routines_without_zone: set[str] = set()
         self._reported: set[str] = set()
-        """The warnings that Django's system checks have already reported, so that a starting worker does not repeat
-        them.
-        """
+        """The warnings that Django's system checks have reported, so that a starting worker does not repeat them."""
 
     def task_of(self, task: Any) -> AnyTask:
         """Return the Relet task behind a Django task, for use in batches, schedules, hooks and `.options(…)`.

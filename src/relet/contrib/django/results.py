@@ -31,10 +31,7 @@ BACKEND_TAG = "django.backend"
 The tag is omitted if that is the task's own backend.
 """
 RUN_AFTER_TAG = "django.run_after"
-"""The job tag that holds the Django task's `run_after` time, in ISO 8601.
-
-The job's start time cannot be used for this, because each retry changes it.
-"""
+"""The job tag that holds `run_after` in ISO 8601. The job's start time would not do, because each retry changes it."""
 
 Status = base.TaskResultStatus
 
@@ -54,16 +51,11 @@ _ERROR_CLASSES: Mapping[str, str] = {
     Ended.REJECT: "relet.Reject",
     Ended.RETRY_LATER: "relet.RetryLater",
 }
-"""Maps each way in which a run can fail to the exception class that is reported to Django.
-
-It is used when the task itself raised no exception, for example after a crash.
-"""
+"""The exception class to report to Django for each way in which a run can fail without raising, such as a crash."""
 _EXCEPTION_NAME = re.compile(r"([\w.<>]+)(?::|$)")
 
 
 class Arguments(NamedTuple):
-    """The positional and keyword arguments of one task call."""
-
     args: Sequence[Any]
     kwargs: Mapping[str, Any]
 

@@ -18,15 +18,10 @@ from relet.contrib.django.project import app
 _APP = "relet.contrib.django.jobs:app"
 _LIBRARY_DIRS = tuple(f"{prefix}{os.sep}lib" for prefix in (sys.prefix, sys.base_prefix))
 _CHECKED_COMMANDS = ("worker", "up", "web", "doctor")
-"""The commands that run Django's system checks first.
-
-The other commands skip the checks, because they must be fast and must work during an incident.
-"""
+"""The commands that run Django's system checks first. The others must be fast, and must work during an incident."""
 
 
 class Command(BaseCommand):
-    """A management command that passes its arguments to the `relet` command line."""
-
     help = "Run and inspect background jobs. Accepts any `relet` command and applies it to this project."
     requires_system_checks = ()
 
