@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from msgspec.structs import replace as changed
 
 from relet.clock import SECOND
+from relet.formats.envelope import NEED
 from relet.job.job import Fired
+from relet.job.requirements import CURRENT_FLOWS, version_need
 from relet.rules.limits.limits import QueueLimit, QueueRule
 from relet.rules.monitoring.run_conditions import Closed, LiveWorker, Pause
 from relet.rules.schedules.firing import ScheduleProgress
@@ -96,6 +98,18 @@ def test_explanation_notes_that_no_worker_is_running_to_start_the_scheduled_jobs
         "No worker is running to fire fetch or run its jobs. Start one: relet worker -q data",
         NEXT,
     ]
+
+
+@pytest.mark.parametrize(
+    ("need", "said"),
+    [
+        (f"{NEED}k2", "has the encryption key k2 in RELET_KEYS"),
+        (version_need("app.fetch", 3), "has version 3 or later of this flow"),
+        (CURRENT_FLOWS, "runs a version of Relet that is new enough"),
+    ],
+)
+def test_explanation_names_a_missing_key_or_version_instead_of_its_internal_label(need: str, said: str) -> None:
+    assert explain_schedule(of(needs=(need,)))[0].startswith(f"No live worker that knows its task {said} (alive: w1)")
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from relet.records.formatting import plural
 from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.cause import display_line
 from relet.rules.schedules.recurrence import Recurrence
-from relet.rules.why.schedule import capable_workers, explain_no_capable_worker
+from relet.rules.why.schedule import explain_no_capable_worker
 from relet.runtime.clock import DAY, MINUTE
 from relet.store.port.alerts import BEAT_RECORD_US
 from relet.store.port.problems import FailedJob, RunningJob
@@ -90,8 +90,8 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
     if row.unreadable:
         what = "was written by a newer version of Relet"
         yield _problem(kind, "warning", row, what, "install that version on all hosts", row.changed_at)
-    elif snapshot.claiming and not capable_workers(schedule, snapshot.claiming):
-        what = f"cannot run: {explain_no_capable_worker(schedule, snapshot.claiming)}"
+    elif cause := explain_no_capable_worker(schedule, snapshot.claiming):
+        what = f"cannot run: {cause}"
         advice = f"{snapshot.advice.remedy(schedule.queue, schedule.task)}; or {_command(row, 'disable')}"
         causes = (
             Kind.QUEUE_UNSERVED.key(schedule.queue),

@@ -22,6 +22,7 @@ from relet.rules.limits.limits import QueueLimit
 from relet.rules.monitoring.run_conditions import Closed, LiveWorker, Pause
 from relet.rules.schedules.firing import ScheduleProgress
 from relet.rules.schedules.schedule import Mode, Schedule
+from relet.rules.why.capability import Lack, shortfall_of
 from relet.rules.why.limited import (
     LimitWait,
     TrippedBreaker,
@@ -260,35 +261,25 @@ def _explain_blocked_jobs(situation: ScheduleSituation) -> Iterator[str]:
     for job_id, line in situation.lines:
         yield f"Run {UUID(bytes=job_id)}: {explain_keyed_limit(line, situation.now)}"
     yield from explain_breakers(situation.breakers, situation.now)
-    able = capable_workers(situation.schedule, situation.workers)
+    schedule = situation.schedule
     if situation.limit is not None:
+        able = [worker for worker in situation.workers if worker.can_run(schedule.task, queue, schedule.needs)]
         yield from explain_queue_limit(
             queue, situation.limit, situation.now, {worker.name: worker.of_queue for worker in able if not worker.verb}
         )
-    if situation.workers and not able:
-        yield (
-            f"{explain_no_capable_worker(situation.schedule, situation.workers)} Start one that does: "
-            f"{worker_to_start(situation.worker_kind, queue, situation.schedule.task)}"
-        )
-
-
-def capable_workers(schedule: Schedule, workers: Sequence[LiveWorker]) -> list[LiveWorker]:
-    """Return the workers that serve the schedule's queue, have its task registered, and meet its requirements."""
-    return [worker for worker in workers if worker.can_run(schedule.task, schedule.queue, schedule.needs)]
+    if cause := explain_no_capable_worker(schedule, situation.workers):
+        yield f"{cause} Start one that does: {worker_to_start(situation.worker_kind, queue, schedule.task)}"
 
 
 def explain_no_capable_worker(schedule: Schedule, workers: Sequence[LiveWorker]) -> str:
-    """Return a sentence that explains why none of these workers can run the schedule's jobs."""
-    serving = [worker for worker in workers if worker.serves(schedule.queue)]
-    with_task = [worker for worker in serving if schedule.task in worker.tasks]
-    if not serving:
-        what = f"serves queue {one_line(schedule.queue)}"
-    elif not with_task:
+    """Explain why none of these workers can run the schedule's jobs. Return "" if one can, or if there are none."""
+    shortfall = shortfall_of(workers, schedule.task, schedule.queue, schedule.needs)
+    if shortfall is None or not workers:
+        return ""
+    if shortfall.lack is Lack.TASK:
         what = f"of queue {one_line(schedule.queue)} knows task {one_line(schedule.task)}"
-    elif missing := [need for need in schedule.needs if not any(need in worker.offers for worker in with_task)]:
-        what = f"that knows its task offers {listed([one_line(need) for need in missing])}"
     else:
-        what = f"that knows its task offers all of {listed([one_line(need) for need in schedule.needs])}"
+        what = shortfall if shortfall.lack is Lack.QUEUE else f"that knows its task {shortfall}"
     names = listed(sorted({one_line(worker.name) for worker in workers}))
     return f"No live worker {what} (alive: {names}): jobs are created but do not run."
 
