@@ -24,6 +24,7 @@ def test_every_page_that_mentions_a_reverse_proxy_recommends_turning_authenticat
     # The reference is generated from docstrings, which also describe mounted dashboards. Those have no flags.
     texts = {name_of(page): page.read_text("utf-8") for page in pages() if page.parent.name != "reference"}
     del texts["docs/how-to/streaming.md"]  # Its proxy stands before the user's own application.
+    del texts["docs/how-to/alerts.md"]  # Its proxy carries outgoing requests.
     with_proxy = [name for name, text in texts.items() if PROXY.search(text)]
     assert "docs/how-to/dashboard.md" in with_proxy
     assert [name for name in with_proxy if not AUTH_ON.search(texts[name])] == []

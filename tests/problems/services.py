@@ -87,16 +87,15 @@ def mail_server(*, starttls: ssl.SSLContext | None = None, tls: ssl.SSLContext |
         loop.close()
 
 
-def self_signed(file: Path) -> ssl.SSLContext:
-    """Write a certificate for 127.0.0.1 and its key to the file, and return a server context that uses them."""
+def self_signed(file: Path, host: str = "") -> ssl.SSLContext:
+    """Write a certificate for `host` or 127.0.0.1 and its key to the file, and return a server context for them."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=mail")
     builder = x509.CertificateBuilder(
         name, name, key.public_key(), 1, datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo=UTC)
     )
-    builder = builder.add_extension(
-        x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=False
-    )
+    subject = x509.DNSName(host) if host else x509.IPAddress(ip_address("127.0.0.1"))
+    builder = builder.add_extension(x509.SubjectAlternativeName([subject]), critical=False)
     certificate = builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
     file.write_bytes(certificate + key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -1,6 +1,7 @@
 """A real HTTP server on this host that receives webhooks, and answers well or badly as the test specifies."""
 
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -57,7 +58,8 @@ def dripping(start: bytes, drop: bytes) -> Reply:
 class Receiver:
     """A server that listens for the length of a `with` block."""
 
-    def __init__(self, reply: Reply | None = None, host: str = "127.0.0.1") -> None:
+    def __init__(self, reply: Reply | None = None, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> None:
+        self._tls = tls
         self.reply = reply or status(200)
         self.received: list[Received] = []
         self.connections = 0
@@ -85,6 +87,11 @@ class Receiver:
                 threading.Thread(target=self._serve, args=(connection,), daemon=True).start()
 
     def _serve(self, connection: socket.socket) -> None:
+        if self._tls is not None:
+            try:
+                connection = self._tls.wrap_socket(connection, server_side=True)
+            except OSError:
+                return  # The client has refused the certificate.
         self._open.add(connection)
         self._receive(connection)
         self._open.discard(connection)

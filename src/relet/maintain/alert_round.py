@@ -64,7 +64,7 @@ class AlertRound:
         now = store.now()
         state.observe(self._current.alerts, self._current.ongoing(state.announced), channel.severity, now)
         source = Source(store.insights.origin(), channel.dashboard)
-        sender = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
+        sender = AlertSender(destination, source, self._settings, self._clock)
         delay_us = self._send_unsent(channel, state, sender, now)
         store.save_alert_state(channel.name, self._token, state, delay_us)
 

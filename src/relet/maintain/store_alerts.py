@@ -89,7 +89,7 @@ class StoreWatch:
         for channel in channels:
             if can_send(channel.kind) and (destination := store.alert_destination(channel.name)):
                 source = Source(store.insights.origin(), channel.dashboard)
-                senders[channel.name] = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
+                senders[channel.name] = AlertSender(destination, source, self._settings, self._clock)
         self._senders = senders
         # A cluster node can still read its own copy when it has lost the majority. This call then fails.
         store.insights.catch_up()

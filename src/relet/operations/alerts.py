@@ -126,7 +126,7 @@ def _send_test(call: Invocation, channel: AlertChannel, destination: Destination
         f"test:{now}", "info", f"this is a test alert from {one_line(call.by)}", "check that the link works", "", now
     )
     source = Source(call.store.insights.origin(), channel.dashboard)
-    sender = AlertSender(destination, source, call.app.settings.webhook_allow, call.app.clock)
+    sender = AlertSender(destination, source, call.app.settings, call.app.clock)
 
     def send() -> str:
         error = sender.send([alert]).error

@@ -35,6 +35,7 @@ from relet.runtime.forksafe import cached_property
 
 if TYPE_CHECKING:
     from relet.outbound.http_post import WebhookPoster
+    from relet.settings import Settings
 
 TIMEOUT_US = 15 * SECOND
 MAX_ERROR_CHARS = 300
@@ -61,11 +62,11 @@ class AlertSender:
     Its methods block, and must not be called in a thread that runs an event loop.
     """
 
-    def __init__(self, destination: Destination, source: Source, allowed: Sequence[str], clock: Clock) -> None:
-        """Create a sender. It may connect to public addresses, and to the private networks listed in `allowed`."""
+    def __init__(self, destination: Destination, source: Source, settings: Settings, clock: Clock) -> None:
         self._destination = destination
         self._source = source
-        self._allowed = allowed
+        self._allowed = settings.webhook_allow
+        self._proxy = settings.webhook_proxy
         self._clock = clock
 
     def send(self, alerts: Sequence[Alert]) -> SendResult:
@@ -94,7 +95,7 @@ class AlertSender:
 
     def _post(self, body: dict[str, Any], count: int) -> SendResult:
         headers = {"content-type": "application/json"}
-        reply = asyncio.run(self._poster.send(self._destination.url, headers, msgspec.json.encode(body)))
+        reply = asyncio.run(self._poster.send(self._destination.url, headers, msgspec.json.encode(body), self._proxy))
         if not reply.error:
             return SendResult(count)
         return SendResult(0, f"{reply.error} {reply.text}".strip(), reply.retry_after_us(self._clock.now()) or 0)

@@ -2,6 +2,7 @@
 
 A webhook URL must not give access to the internal network (SSRF). The IP address that is actually connected to is
 therefore checked after DNS resolution. Redirects are not followed, and proxy settings in the environment are ignored.
+If the caller passes a proxy, the proxy resolves host names, and must check their addresses itself.
 """
 
 from __future__ import annotations
@@ -12,13 +13,14 @@ import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, NamedTuple, cast
+from urllib.parse import unquote_to_bytes, urlsplit
 
 import httpcore2
 
 from relet.errors import UsageError
 from relet.formats.moment import ends_at
 from relet.formats.textsafe import describe
-from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US, Unreachable, allowed_addresses
+from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US, Unreachable, allowed_addresses, may_proxy
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.version import __version__
 
@@ -26,6 +28,7 @@ MAX_RESPONSE_BYTES = 64 * 1024
 """The maximum number of bytes that are read from a response body."""
 _BODY_TIMEOUT_S = 2.0
 """How many seconds to wait for a response body. The wait is short, because success depends only on the HTTP status."""
+_ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 
 class PostResult(NamedTuple):
@@ -54,7 +57,7 @@ class AllowedAddressBackend(httpcore2.AsyncNetworkBackend):
 
     def __init__(self, allowed: Sequence[str]) -> None:
         self._allowed = allowed
-        self._streams: list[httpcore2.AsyncNetworkStream] = []
+        self.streams: list[httpcore2.AsyncNetworkStream] = []
         self._backend = cast("httpcore2.AsyncNetworkBackend", httpcore2.AnyIOBackend())
 
     async def connect_tcp(
@@ -73,12 +76,12 @@ class AllowedAddressBackend(httpcore2.AsyncNetworkBackend):
         return await self._connect(allowed[-1], port, timeout, local_address, socket_options)
 
     async def _connect(self, *where: Any) -> httpcore2.AsyncNetworkStream:
-        self._streams.append(stream := await self._backend.connect_tcp(*where))
+        self.streams.append(stream := await self._backend.connect_tcp(*where))
         return stream
 
     async def aclose(self) -> None:
         """Close every opened stream, because an abandoned TLS handshake leaves its connection open."""
-        for stream in self._streams:
+        for stream in self.streams:
             with suppress(Exception):
                 await stream.aclose()
 
@@ -100,27 +103,30 @@ class WebhookPoster:
         self._clock = clock
         self._tls: ssl.SSLContext | None = None
 
-    async def send(self, url: str, headers: Mapping[str, str], body: bytes) -> PostResult:
-        """POST the body to the URL. Failures are returned in the result instead of being raised."""
+    async def send(self, url: str, headers: Mapping[str, str], body: bytes, proxy: str = "") -> PostResult:
+        """POST the body to the URL, through `proxy` if one is given. Failures are returned instead of being raised."""
         began = self._clock.steady()
         responses: list[httpcore2.Response] = []
         text = error = ""
-        backend = AllowedAddressBackend(self._allowed)
+        proxy = proxy if proxy and may_proxy(url) else ""
+        # With a proxy, the only connection is to the proxy itself, which usually has a private address.
+        backend = AllowedAddressBackend(_ALL_NETWORKS if proxy else self._allowed)
         try:
             async with asyncio.timeout(self._timeout_us / SECOND):
-                text = await self._exchange(backend, url, headers, body, responses)
+                text = await self._exchange(backend, url, headers, body, responses, proxy)
         except TimeoutError:
             error = "" if responses else f"no answer within {self._timeout_us / SECOND:g} s"
         except Unreachable as refusal:
             error = str(refusal)
+        except httpcore2.ProxyError as refusal:
+            return PostResult(self._clock.steady() - began, None, error=f"the proxy answered {refusal}")
         except Exception as failure:  # noqa: BLE001  no behaviour of the receiver may raise here
             error = "" if responses else describe(failure, 500)
         finally:
             await backend.aclose()
         took_us = self._clock.steady() - began
-        if not responses:
-            return PostResult(took_us, None, error=error)
-        return _to_result(took_us, responses[0], text)
+        result = _to_result(took_us, responses[0], text) if responses else PostResult(took_us, None, error=error)
+        return _name_proxy(result, url, connected=bool(backend.streams)) if proxy and result.error else result
 
     async def _exchange(
         self,
@@ -129,14 +135,34 @@ class WebhookPoster:
         headers: Mapping[str, str],
         body: bytes,
         responses: list[httpcore2.Response],
+        proxy: str,
     ) -> str:
         if self._tls is None and httpcore2.URL(url).scheme == b"https":  # Loading the certificates takes a while.
             self._tls = ssl.create_default_context()
-        pool = httpcore2.AsyncConnectionPool(ssl_context=self._tls, max_connections=1, network_backend=backend)
+        pool = httpcore2.AsyncConnectionPool(
+            ssl_context=self._tls, proxy=_proxy_of(proxy) if proxy else None, max_connections=1, network_backend=backend
+        )
         all_headers = {"user-agent": f"relet/{__version__}", "accept": "*/*", "connection": "close", **headers}
         async with pool, pool.stream("POST", url, headers=list(_encoded(all_headers)), content=body) as response:
             responses.append(response)
             return await _read_body_start(response)
+
+
+def _proxy_of(url: str) -> httpcore2.Proxy:
+    parts = urlsplit(url)
+    auth = (unquote_to_bytes(parts.username), unquote_to_bytes(parts.password or "")) if parts.username else None
+    return httpcore2.Proxy(f"http://{parts.netloc.rpartition('@')[2]}", auth)
+
+
+def _name_proxy(failure: PostResult, url: str, *, connected: bool) -> PostResult:
+    """Add the proxy's part in a failure to its error."""
+    if not connected:
+        return failure._replace(error=f"the proxy cannot be reached: {failure.error}")
+    if urlsplit(url).scheme == "https":
+        return failure._replace(error=f"{failure.error} (sent through the proxy)")
+    # Without a tunnel, the response may be the proxy's error page, which can quote the proxy's credentials.
+    source = "the proxy" if failure.status == 407 else "the proxy or the receiver failed:"
+    return failure._replace(text="", error=f"{source} {failure.error}")
 
 
 def _encoded(headers: Mapping[str, str]) -> Iterable[tuple[bytes, bytes]]:

@@ -100,6 +100,7 @@ class Settings(msgspec.Struct, frozen=True):
     webhook_slots: int
     webhook_timeout_us: int
     webhook_allow: tuple[str, ...]
+    webhook_proxy: str
     webhook_patience_us: int
     webhook_secret: str
     keys: str

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Protocol, cast
 from urllib.parse import quote, urlsplit
 
@@ -29,6 +30,7 @@ _MAX_SHARE = 10_000
 _SAFE_PASSWORD_CHARS = "%!$&'()*+,;=:"
 """The characters that may appear in the password of a URL without percent-encoding."""
 _HOSTS = re.compile(r"(\[.*\]|[^:]*)(:[0-9]*)?(,.*)?")
+_PROXY_URL = re.compile(r"http://([^\s/?#]+@)?(\[[\w:.]+\]|[\w.-]+):\d+/?", re.ASCII)
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -144,6 +146,14 @@ def _parse_address(value: object, name: str) -> str:
     if text and not text.startswith(("https://", "http://")):
         raise UsageError(f"{name}: {shown(text)} does not begin with https:// or http://, so no browser could open it.")
     return text
+
+
+def _parse_proxy(value: object, name: str) -> str:
+    url = str(value).strip()
+    with suppress(ValueError):  # Its message may quote the password.
+        if not url or (_PROXY_URL.fullmatch(url) and urlsplit(url).port):
+            return url
+    raise UsageError(f"{name}: the value must have the form http://host:port, with any password percent-encoded.")
 
 
 def _parse_function(value: object, name: str) -> str:
@@ -289,6 +299,7 @@ def _format_size(size: int) -> str:
 URL = Kind("URL", _parse_url, redact_url)
 TEXT = Kind("text", _parse_text)
 ADDRESS = Kind("address", _parse_address)
+PROXY = Kind("URL", _parse_proxy, redact_url)
 FUNCTION = Kind("module:function", _parse_function)
 WORKER = Kind("name", _parse_worker_name)
 COUNT = Kind("number", _parse_count, quoted=False)

@@ -10,6 +10,7 @@ the embedded address is checked too.
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -348,6 +349,8 @@ The first two matter most, because cloud providers use them to serve instance me
 """
 _ISATAP = (0x00005EFE, 0x02005EFE)
 """The markers in bits 64 to 95 of an ISATAP tunnel address (RFC 5214), whose last 32 bits are an IPv4 address."""
+_REMOTE_NAME = re.compile(r"([\w-]+\.)*(?!localhost\.?$)[a-z][\w-]*\.?")
+"""Matches a host name other than localhost. Its last label begins with a letter, unlike in 127.1 or 0x7f000001."""
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[str, ...]:
@@ -375,6 +378,12 @@ def allowed_addresses(host: str, addresses: list[str], allowed: Sequence[str]) -
     raise Unreachable(
         f"{where} is not a public address, so no message was sent. To allow it, add it to the setting webhook_allow."
     )
+
+
+def may_proxy(url: str) -> bool:
+    """Return whether a proxy may be used for this URL. Any other host is checked and connected to directly."""
+    host = urlsplit(url).hostname or ""
+    return is_allowed_address(host) or _REMOTE_NAME.fullmatch(host) is not None
 
 
 def is_allowed_address(text: str, allowed: Sequence[str] = ()) -> bool:

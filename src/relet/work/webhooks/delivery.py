@@ -102,8 +102,10 @@ class Deliveries:
         row = message.row
         body = (message.row.body or "").encode()
         n = await self._with_store(lambda store: store.begin_delivery_attempt(row.id))
+        # Any producer can choose a `notify` URL, and a proxy would let that URL skip the address check.
+        proxy = self._app.settings.webhook_proxy if row.webhook else ""
         answer = await self._post.send(
-            message.url, headers(message.secrets, row.id, message.at, body, row.format or "standard"), body
+            message.url, headers(message.secrets, row.id, message.at, body, row.format or "standard"), body, proxy
         )
         tried = DeliveryResult(answer.took_us, answer.status, answer.text, answer.error)
         health = await self._with_store(lambda store: store.finish_delivery_attempt(row.id, n, tried))
