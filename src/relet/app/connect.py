@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from relet.app.aio import Threads
+from relet.app.store_for_tests import TestStore
 from relet.app.under_test import (
     MEMORY_STORE_WARNING,
     StoreUnderTest,
     empty_on_django_flush,
     is_program_store,
     is_test_running,
-    remove_rolled_back_jobs,
 )
 from relet.errors import SettingsError
 from relet.introspection.test_runners import is_chosen_by_test, is_unittest_on_stack
@@ -23,15 +23,12 @@ from relet.job.stored_texts import AUTOMATIC
 from relet.logs import get_logger
 from relet.operations.visitor import user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
-from relet.runtime.forksafe import ProcessLock, cached_property
+from relet.runtime.forksafe import cached_property
 from relet.runtime.platform.host import node_name
 from relet.settings import Settings
 from relet.settings.kinds import UrlObject
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.connections.open_transactions import open_transactions
-from relet.store.external_tx.django import find_django_transaction
-from relet.store.external_tx.location import StoreLocation
-from relet.store.external_tx.rollbacks import Undo, when_rolled_back
 from relet.store.open import COPY_PREFIX, open_store, working_folder
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
@@ -215,15 +212,16 @@ class StoreOverrideMixin(ConnectionMixin):
         self, url: str | UrlObject | None, settings: Settings | None, clock: Clock | None, ids: Ids | None
     ) -> None:
         super().__init__(url, settings, clock, ids)
-        self._is_overridden = False
-        self._override_url: str = ""
-        self._program_url: str = ""
-        """The URL of the program's real store while the app is switched to a test store. Empty otherwise."""
-        self._store_pins: set[object] = set()
-        """The running workers that keep the app on its store, even if one of their tasks runs tests."""
-        self._override_lock = ProcessLock()
-        self._memory_store_stack = ExitStack()
-        """Keeps the in-memory test database open until the tests have finished."""
+        self._test_store = TestStore(self)
+
+    @property
+    def _when_enqueued(self) -> Callable[[], object] | None:
+        """Kept for its alias. Relet itself uses `TestStore`."""
+        return self._test_store.when_enqueued
+
+    @_when_enqueued.setter
+    def _when_enqueued(self, run_jobs: Callable[[], object] | None) -> None:
+        self._test_store.when_enqueued = run_jobs
 
     @property
     def _uses_override_store(self) -> bool:
@@ -232,7 +230,7 @@ class StoreOverrideMixin(ConnectionMixin):
         This becomes False if the test sets its own database URL. Enqueues then join the caller's transaction, as they
         do in production.
         """
-        return self._is_overridden and self.url == self._override_url
+        return self._test_store.is_active and self.url == self._test_store.url
 
     def open_store(self) -> Store:
         self._switch_if_called_by_test()
@@ -251,7 +249,7 @@ class StoreOverrideMixin(ConnectionMixin):
     def _require_detached(self, store: Store) -> None:
         """Raise SettingsError if the setting `copy_name` marks the store as a copy, and it has not been detached."""
         name = self.settings.copy_name
-        is_test_store = self._is_overridden or self._store_chosen_by_test or ":memory:" in self.url
+        is_test_store = self._test_store.is_active or self._store_chosen_by_test or ":memory:" in self.url
         if name and not is_test_store and store.insights.origin() != COPY_PREFIX + name:
             raise SettingsError(
                 f"The store has not been detached as the copy {name!r}, so it may hold its original's jobs and receivers. "
@@ -261,9 +259,9 @@ class StoreOverrideMixin(ConnectionMixin):
 
     def _switch_if_called_by_test(self) -> bool:
         """Switch to a test's store if the caller is a test. Return whether a test has taken over this app."""
-        if not self._is_overridden and (is_test_running() or is_unittest_on_stack()):
+        if not self._test_store.is_active and (is_test_running() or is_unittest_on_stack()):
             self._switch_to_test_store()
-        return self._is_overridden
+        return self._test_store.is_active
 
     def _pin_store(self, worker: object) -> Callable[[], None]:
         """Keep the app from switching to an in-memory store by itself, until the returned function is called.
@@ -271,39 +269,35 @@ class StoreOverrideMixin(ConnectionMixin):
         This does nothing for a worker that a test starts.
         """
         if not (is_test_running() or is_unittest_on_stack()):
-            self._store_pins.add(worker)
-        return lambda: self._store_pins.discard(worker)
+            self._test_store.pins.add(worker)
+        return lambda: self._test_store.pins.discard(worker)
 
     def _switch_to_test_store(self) -> None:
         """Switch to an in-memory database if the running test has chosen none, to keep its jobs out of the real one."""
-        with self._override_lock.here():
+        test_store = self._test_store
+        with test_store.lock.here():
             settings = self.settings
             folder = self._folder or working_folder()
-            if (
-                self._is_overridden
-                or self._store_chosen_by_test
-                or self._store_pins
-                or not is_program_store(settings.url, settings.source("url"), folder)
-            ):
+            if not (test_store.may_activate and is_program_store(settings.url, settings.source("url"), folder)):
                 return
             if ":memory:" not in settings.url:
                 get_logger("relet.testing").warning(MEMORY_STORE_WARNING.format(url=settings.shown_url))
             url = f"sqlite:///:memory:?name=rehearsal-{Ids().session().hex()}"
             moved = self._override_store(url, self.clock, mocks=False)
             previous_shared = self._shared_store
-            self._memory_store_stack.enter_context(moved)
+            test_store.resources.enter_context(moved)
             # Another thread may still use the connection to the real database, so close it only after the tests.
-            self._memory_store_stack.callback(previous_shared.close)
+            test_store.resources.callback(previous_shared.close)
             # An in-memory database disappears with its last connection, so keep one open.
             keep_alive = self.open_store()
-            self._memory_store_stack.callback(keep_alive.close)
-            self._memory_store_stack.callback(empty_on_django_flush(keep_alive))
+            test_store.resources.callback(keep_alive.close)
+            test_store.resources.callback(empty_on_django_flush(keep_alive))
             self._shared_store = StoreUnderTest(self.open_store, lambda: self.url, self._restore_program_store)
 
     def _restore_program_store(self) -> SharedStore:
         """Switch back to the program's real store after the tests have finished, and return its shared connection."""
-        with self._override_lock.here():
-            self._memory_store_stack.close()
+        with self._test_store.lock.here():
+            self._test_store.resources.close()
             return self._shared_store
 
     @contextmanager
@@ -321,10 +315,11 @@ class StoreOverrideMixin(ConnectionMixin):
         previous_clock = self.clock
         ids = self.ids
         shared = self._shared_store
-        before = self._is_overridden, self._override_url, self._program_url, self._store_chosen_by_test, self._folder
-        self._program_url = self._program_url or settings.url
+        test_store = self._test_store
+        before = test_store.url, test_store.program_url, self._store_chosen_by_test, self._folder
+        test_store.program_url = test_store.program_url or settings.url
         self._shared_store = self._create_shared_store()
-        self.clock, self.ids, self._is_overridden, self._override_url = clock, Ids(clock), True, url
+        self.clock, self.ids, test_store.url = clock, Ids(clock), url
         turned_on = {"mock": "1"} if mocks and settings.source("mock") == "default" else {}
         self.settings = settings.override({"url": url, **turned_on})
         try:
@@ -334,33 +329,9 @@ class StoreOverrideMixin(ConnectionMixin):
             self._shared_store = shared
             self.clock = previous_clock
             self.ids = ids
-            self._is_overridden, self._override_url, self._program_url, self._store_chosen_by_test, self._folder = (
-                before
-            )
+            test_store.url, test_store.program_url, self._store_chosen_by_test, self._folder = before
             self._settings = settings
             self._on_settings_changed(settings)
 
     def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None:
-        """In a test, delete these new jobs if the Django transaction in which they were enqueued is rolled back.
-
-        This imitates production. A test keeps its jobs in a separate database, which the rollback does not reach.
-        """
-        if (connection := self._django_transaction_in_test()) is not None:
-            when_rolled_back(connection, self._undo_of(answers))
-
-    def _django_transaction_in_test(self) -> object | None:
-        """Return the open Django transaction that an enqueue would join in production, or None."""
-        return find_django_transaction(lambda: StoreLocation(self._program_url), in_test=True)
-
-    def _undo_of(self, answers: Sequence[Enqueued]) -> Undo:
-        """Return a function that deletes the jobs that an enqueue has created in a test's store."""
-        shared = self._shared_store
-        created_ids = [job_id for job_id, created in answers if created]
-
-        def undo() -> None:
-            # Delete the rolled-back jobs only if the app still uses the test database, which is otherwise closed.
-            if shared is self._shared_store:
-                with shared.use() as store:
-                    remove_rolled_back_jobs(store, created_ids)
-
-        return undo
+        self._test_store.follow_django_rollback(answers)

@@ -88,7 +88,7 @@ class EventMixin(EnqueueMixin):
     def _write_event(self, event: NewEvent) -> int:
         with self._shared_store.use() as store:
             waits_ended = store.emit(event)
-        self._after_write([])
+        self._test_store.after_write([])
         return waits_ended
 
 

@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple, Protocol, cast
 
 from relet.app.binding import Binding, BoundTransaction, bind_transaction
+from relet.app.store_for_tests import TestStore
 from relet.app.tasks.awaitables import await_result
 from relet.app.tasks.options import TaskSpec
 from relet.context import Context
@@ -96,7 +97,7 @@ class AtomicApp(Protocol):
 
     _databases: list[ApplicationDatabase]
     _binding: Binding
-    _is_overridden: bool
+    _test_store: TestStore
 
     @property
     def settings(self) -> Settings: ...
@@ -104,7 +105,6 @@ class AtomicApp(Protocol):
     def clock(self) -> Clock: ...
     @property
     def _shared_store(self) -> SharedStore: ...
-    def _after_write(self, answers: list[Any]) -> object: ...
 
 
 class ReceiptKey(NamedTuple):
@@ -251,7 +251,7 @@ def _call_once(
     transaction.is_rerun_on_conflict = is_serializable
     with _watched(run, transaction, receipt), _ended_by_conflict(transaction):
         # Only a test may surround the task with a transaction, because it never commits anyway.
-        if in_transaction() or (transaction.is_nested and not app._is_overridden):
+        if in_transaction() or (transaction.is_nested and not app._test_store.is_active):
             raise Reject(
                 "This atomic task was started inside another transaction, so it could not commit. It was not called. "
                 "Remove the transaction from the hook, the flow or the base class that surrounds the task. In Django, "
@@ -423,7 +423,7 @@ def _call_directly(
             transaction.flush()
             transaction.commit(lambda: None)
     if not transaction.is_nested:
-        app._after_write([])
+        app._test_store.after_write([])
     return value
 
 

@@ -152,7 +152,7 @@ class Bridge:
         """Return whether no other thread may write the caller's jobs, as in a test that runs or discards them."""
         app = self.app
         is_under_test = app._switch_if_called_by_test()  # Another thread could not tell that it works for a test.
-        return is_under_test or app._when_enqueued is not None or app._shared_store.has_own_connection
+        return is_under_test or app._test_store.when_enqueued is not None or app._shared_store.has_own_connection
 
     def joins_transaction(self, task: str) -> bool:
         """Return the task's option `relet_join_transaction`, or else the application's setting of that name."""

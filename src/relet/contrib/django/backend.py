@@ -57,7 +57,7 @@ class Backend(BaseTaskBackend):
         relet_task._codec.signature.bind(*arguments.args, **arguments.kwargs)
         now = from_at(app.clock.now())
         relet_task = relet_task.options(**self._call_options(task, arguments))
-        with app._holding_inline_run():  # Django sends `task_enqueued` before the task starts.
+        with app._test_store.holding_inline_run():  # Django sends `task_enqueued` before the task starts.
             job = app._enqueue_call(Call(relet_task, tuple(arguments.args), dict(arguments.kwargs)))
         result = results.set_fields(results.ready_result(task, job.id, now, arguments), backend=self.alias)
         connection: Any = None
@@ -69,7 +69,7 @@ class Backend(BaseTaskBackend):
         if connection is not None and connection.in_atomic_block:
             connection.on_commit(UncommittedResult(result))
         signals.task_enqueued.send(type(self), task_result=result)
-        if app._run_inline() and not job.in_transaction:
+        if app._test_store.run_inline() and not job.in_transaction:
             result.refresh()
         return result
 

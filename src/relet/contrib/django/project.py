@@ -109,12 +109,12 @@ class ProjectApp(App):
     def _switch_to_test_store(self) -> None:
         from relet.contrib.django.testing import ProjectHarness, at_end_of_test
 
-        if self._is_overridden or self._store_chosen_by_test or self._store_pins:
+        if not self._test_store.may_activate:
             return
-        with self._override_lock.here():
+        with self._test_store.lock.here():
             if self.harness is None:
                 self.harness = ProjectHarness(self, self.task_of)
-                self._when_enqueued = self._run_inline_if_configured
+                self._test_store.when_enqueued = self._run_inline_if_configured
                 at_end_of_test(self._end_test)
 
     def _run_inline_if_configured(self) -> None:
@@ -125,7 +125,7 @@ class ProjectApp(App):
     def _end_test(self) -> None:
         harness, self.harness = self.harness, None
         if harness is not None:
-            self._when_enqueued = None
+            self._test_store.when_enqueued = None
             harness.close()
             # Close the app's own connection too, because the test may have left it connected to the test database.
             self._shared_store.close()
