@@ -1,4 +1,7 @@
-"""Read and write `cluster.toml`, which holds the three node addresses, the log's id and the certificate authority."""
+"""Read and write `cluster.toml`.
+
+The file holds the three node addresses, the replicated log's id, and the key of the cluster's certificate authority.
+"""
 
 from __future__ import annotations
 

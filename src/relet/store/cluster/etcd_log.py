@@ -195,7 +195,10 @@ class NodeReport(msgspec.Struct, frozen=True):
 
     number: int
     revision: int
-    """How far the node has saved the log to disk, as an etcd revision. `number` is the same as an entry number."""
+    """How far the node has saved the replicated log to disk, as an etcd revision.
+
+    The field `number` gives the same position as a log entry number.
+    """
     now: int = 0
     """The node's wall-clock time when it wrote the report. Older versions of Relet compare their clocks with it."""
     schema: int = 0

@@ -21,7 +21,10 @@ _BARRIER_BYTES = 8
 _OBSTACLE_BYTES = 2_000
 _FORMAT_BYTES = 1
 _TIME_BYTES = 8
-"""All fields of the state file have a fixed size and are overwritten in place, which works on a full disk too."""
+"""The size in bytes of a timestamp in the file through which a cluster node publishes its state.
+
+All fields of that file have a fixed size and are overwritten in place, which works on a full disk too.
+"""
 _FORMAT_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES
 _NODE_HEALTHY_OFFSET = _FORMAT_OFFSET + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
@@ -41,7 +44,10 @@ class NodeState(NamedTuple):
     write if its number is below `barrier`, because no writer from another node is then ahead of it.
     """
     obstacle: str = ""
-    """Why the node refuses writes, or empty if it accepts them. It follows the node's name in messages."""
+    """The reason why the node refuses writes, or empty if it accepts them.
+
+    Messages show it after the node's name, as in "node 2 sees no majority".
+    """
     is_full: bool = False
     """True if the node refuses writes because its disk or the cluster's replicated log is full."""
     format: int = 0

@@ -26,7 +26,10 @@ from relet.store.sqlite.migrate import intact_version
 
 class _WatchedReplica(WatchedFile):
     def prepare_reopening(self, unfinished_jobs: int) -> None:
-        """Do not warn of lost jobs as a plain SQLite store does, because the node downloads a deleted replica again."""
+        """Do nothing. A plain SQLite store warns here that its file was deleted, but a cluster node loses no jobs.
+
+        The node downloads a new copy of the database.
+        """
 
 
 def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterStore:

@@ -35,7 +35,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     is_leader: bool = False
     has_majority: bool = False
     obstacle: str = ""
-    """Why the node refuses writes, or empty if it accepts them. It follows the node's name in messages."""
+    """The reason why the node refuses writes, or empty if it accepts them.
+
+    Messages show it after the node's name, as in "node 2 sees no majority".
+    """
     next_step: str = ""
     """What an operator should do so that the node accepts writes again."""
     head: int = 0

@@ -46,7 +46,10 @@ def loop_runs_here() -> bool:
 
 
 def act_for(caller: int) -> None:
-    """Make `caller_id` return `caller` in the current context, for a helper thread that makes that caller's calls."""
+    """Make `caller_id` return `caller` in the current context.
+
+    A helper thread uses this when it makes store calls for a waiting thread or async task.
+    """
     _ACTING_FOR.set(caller)
 
 

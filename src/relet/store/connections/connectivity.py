@@ -72,7 +72,10 @@ class ReconnectWindow:
 
 
 class Connectivity:
-    """Is told of every store call, and emits events when the store becomes unreachable or is back. Thread-safe."""
+    """Emits events when the store becomes unreachable and when it is back. Thread-safe.
+
+    Callers report each failed and each successful store call to this object.
+    """
 
     def __init__(self, clock: Clock, emit: Emitter) -> None:
         self._clock = clock

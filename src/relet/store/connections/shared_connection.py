@@ -143,7 +143,11 @@ class SharedConnection:
                 self._handle_deferred_failure(request, request.error)
 
     def _handle_deferred_failure(self, request: EnqueueRequest, error: Exception) -> None:
-        """Log the failure of a deferred enqueue, whose caller has moved on. Retry later if the error is temporary."""
+        """Log the failure of a postponed enqueue, and retry it later if the error is temporary.
+
+        An enqueue is postponed if it interrupts another store call, for example from a signal handler. Its caller has
+        moved on by now, and cannot receive an exception.
+        """
         jobs = ", ".join(f"{job.task} ({UUID(bytes=job.id)})" for job in request.jobs[:10])
         if isinstance(error, (StoreUnavailable, StoreFull, Contended, OutcomeUnknown)):
             again = EnqueueRequest(request.jobs, request.batches, start_timer(0))

@@ -166,7 +166,10 @@ def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
 
 
 def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Lock the lines of which these jobs are the heads, and return {job id: order key} for those lines."""
+    """Lock the lines of which these jobs are the heads, so that no other transaction can change which job runs next.
+
+    Returns {job id: order key} for those lines.
+    """
     rows = yield SqlStep("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 

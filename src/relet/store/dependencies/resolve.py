@@ -442,7 +442,10 @@ MAX_JOBS_STARTED = 2_000
 
 
 class OrderKeyMethods(StoreMethods):
-    """Store methods for lines. Their jobs run in commit order, and only the head can be scheduled, ready or running."""
+    """Store methods for order keys. Jobs with the same order key run one at a time, in the order of their commits.
+
+    Only the first of them is ever scheduled, ready or running. Method names call the jobs of one key a "line".
+    """
 
     @retry_transient
     def release_line(self, job_id: bytes) -> bool:

@@ -31,6 +31,8 @@ Successors = dict[bytes, bytes]
 def inherit_keys(flow_ids: Iterable[bytes], *, joins_last: bool = True) -> SqlScript[Successors]:
     """Copy each failed flow's unique key and order key to its undo job. Call this before later jobs are unblocked.
 
+    The undo job needs a place in the order key's line:
+
     - If the flow was first in line, the undo job takes its place. Doing that now could deadlock, so these pairs are
       returned as {flow id: undo job id}. Pass them to `pass_lines` later in the transaction.
     - Otherwise the undo job joins the end of the line. Pass `joins_last=False` to place it yourself.

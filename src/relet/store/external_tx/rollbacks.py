@@ -26,7 +26,10 @@ class UndoableWrite(msgspec.Struct, frozen=True):
 
 
 class RollbackHooks:
-    """Undoes the writes of one Django connection's transaction on a rollback. It lives as long as that connection."""
+    """In tests, removes the jobs that were enqueued inside a Django transaction if that transaction rolls back.
+
+    Each instance watches one Django connection, and lives as long as that connection.
+    """
 
     def __init__(self, connection: Any) -> None:
         self._written: list[UndoableWrite] = []

@@ -27,13 +27,19 @@ CURSOR_ROUND = 0
 
 
 def assign_positions(tx: Tx) -> None:
-    """Number the newly committed events in the order of their delivery. Call this before locking any step's row."""
+    """Number the newly committed events, which fixes the order in which flows receive them.
+
+    Call this before locking the row of any flow step.
+    """
     tx.all("event_positions_lock")
     tx.run("event_positions_assign")
 
 
 def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
-    """Call `assign_positions`, unless all events that the steps in `names` await are numbered. That avoids a lock."""
+    """Call `assign_positions` only if an awaited event has no position yet, because that call takes a lock.
+
+    `names` holds the names of the steps that wait for events.
+    """
     if tx.each("event_named_without_position", [{"event": event} for event in {event_of(name) for name in names}]):
         assign_positions(tx)
 

@@ -214,7 +214,10 @@ def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes]) -> list[Mov
 
 
 def _clear_finished(tx: Tx, job_ids: Sequence[bytes]) -> dict[bytes, State | None]:
-    """Return the state of each finished job, or None for a missing one, and delete their cancel requests."""
+    """Return the final state of each of these jobs that has finished, and delete its cancel request.
+
+    A job that does not exist is returned with None.
+    """
     states = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(job_ids))}
     ended = {job_id: states.get(job_id) for job_id in job_ids if job_id not in states or states[job_id].ended}
     if ended:

@@ -81,7 +81,10 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
 
 
 def erase(tx: Tx, job_ids: Sequence[bytes], *, for_good: bool = False) -> None:
-    """Delete all rows of these ended jobs, which no other job may still need. `for_good` also calls `erase_traces`."""
+    """Delete all rows of these jobs. The caller must check that they have ended and that no other job needs them.
+
+    `for_good` also erases what other tables hold about them. See `erase_traces`.
+    """
     if for_good and job_ids:
         erase_traces(tx, job_ids)
     rows = [{"job_id": job_id} for job_id in job_ids]

@@ -280,7 +280,8 @@ def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[byte
 class KeyOwners:
     """Corrects the dependencies between jobs that are enqueued together, when some of the jobs are duplicates.
 
-    A duplicate is not created, because an existing job has its unique key or idempotency key.
+    Suppose that job B depends on job A, but A is not created because an existing job has its unique key or
+    idempotency key. B must then wait for that existing job.
     """
 
     def __init__(self, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> None:
@@ -370,7 +371,11 @@ def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> S
 
 
 def starts_waiting(job: NewJob) -> bool:
-    """Return whether a new job starts in `waiting`, for its parents, for a named limit or for its tenant's turn."""
+    """Return whether a new job starts in the state `waiting`.
+
+    That is the case if it depends on other jobs, uses a named concurrency or rate limit, or goes to a queue in which
+    tenants take turns.
+    """
     return job.waits or has_share(job)
 
 

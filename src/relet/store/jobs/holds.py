@@ -45,7 +45,11 @@ class HoldMethods(StoreMethods):
 
     @retry_transient
     def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
-        """Postpone the given jobs that are ready or wait for a per-key limit, under this hold. Return their ids."""
+        """Postpone jobs because their customer is paused or throttled, and return the ids of the postponed jobs.
+
+        `hold` is the name of that pause or throttle. Only jobs that are ready, or that wait for a per-key limit, are
+        affected.
+        """
         with self._db.write() as tx:
             pending, _ = lock_pending_jobs(tx, job_ids)
             waiting = job_params(job.job_id for job in pending if job.state is State.WAITING)

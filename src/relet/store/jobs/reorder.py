@@ -113,7 +113,10 @@ def job_params(job_ids: Iterable[bytes]) -> list[Params]:
 
 
 def lock_pending_jobs(tx: Tx, job_ids: Iterable[bytes]) -> tuple[list[PendingJob], dict[bytes, State | None]]:
-    """Lock the pending jobs. Return them, sorted by id, and the state of every given job, or None if it is missing."""
+    """Lock the jobs that are waiting, scheduled or ready. Return them, sorted by id, and the state of every given job.
+
+    The state is None if the job does not exist.
+    """
     jobs: list[PendingJob] = []
     states: dict[bytes, State | None] = {}
     remaining: list[bytes] = sorted(set(job_ids))

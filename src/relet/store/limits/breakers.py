@@ -39,7 +39,10 @@ from relet.store.port.rows import BreakerRow
 from relet.store.port.values import BreakerReport, ClaimRequest, LimitedQueue, ProbeClaim, TurnResult
 
 MAX_WAKE_JOBS = 500
-"""The most postponed jobs that the transaction which closes their breaker wakes. `promote` wakes the rest."""
+"""The maximum number of postponed jobs that are woken in the transaction that closes their circuit breaker.
+
+The rest are woken by the maintenance task that makes due jobs ready.
+"""
 
 WAKE_DELAY_US = SECOND
 """How long the jobs that a circuit breaker has postponed still wait after the breaker closes.
@@ -66,7 +69,10 @@ class BreakerMethods(StoreMethods, ABC):
 
     @retry_transient
     def _declare_breaker(self, name: str, rule: BreakerRule, by: str) -> bool:
-        """Store a breaker's rule, and return whether it changed. It rarely has, so read it before writing."""
+        """Store a breaker's rule, and return whether it changed.
+
+        The rule is usually up to date, so read it before opening a write transaction.
+        """
         rows = self._read_rows("breaker_get", breaker=name)
         stored = _breaker_row(rows[0]) if rows else None
         if stored and stored.rule == rule and not _is_removed(stored):

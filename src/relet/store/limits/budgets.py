@@ -165,7 +165,10 @@ def budget_stopping_queue(tx: Tx, queue: str, *, only: Action | None = None) -> 
 
 
 def budget_stopping_limits(tx: Tx, options: Options) -> str | None:
-    """Return the name of an exhausted budget that pauses a limit in `options`, unless an operator has resumed it."""
+    """Return the name of an exhausted budget that now pauses a limit that is named in `options`.
+
+    A budget does not count if an operator has resumed the limit.
+    """
     for limit, key, _ in options.gates:
         if tx.all("budget_key_paused", limit_name=limit, key=key) and (names := exhausted_budgets(tx, limit, key)):
             return next(iter(names))
@@ -195,7 +198,11 @@ class BudgetMethods(KeyedLimitMethods):
         return sum(self._declare_budget(name, rules[name], by) for name in sorted(rules))
 
     def _declare_budget(self, name: str, rule: BudgetRule, by: str) -> bool:
-        """Save a budget that is declared in code, and return whether it changed. It rarely has, so read it first."""
+        """Save a spending budget that is defined in the application's code. Return whether anything changed.
+
+        A budget that an operator has set is never overwritten. Usually nothing has changed, so this checks with a read
+        before it opens a write transaction.
+        """
         if not _needs_update(self._read_rows("budget_get", budget=name), rule):
             return False
         self._resume_limits(self._put_budget(name, rule, CODE, by))

@@ -259,7 +259,8 @@ def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
     """Lock these gates, skipping those that another transaction has locked.
 
-    Use this if the transaction has already locked other gates, because `_lock_gates` could then deadlock.
+    Use this if the transaction has already locked other gates. The blocking version, `_lock_gates`, could then deadlock
+    by taking locks out of order.
     """
     yield SqlStep("gate_new", _key_params(keys))
     rows = yield SqlStep("gate_try_lock", _key_params(keys), fetch=True)
@@ -295,7 +296,10 @@ def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaul
 
 
 def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Lock and return as many of each gate's first waiting jobs as `to_check` says. Save the next one in `behind`."""
+    """Lock and return the first waiting jobs of each gate. `to_check` says how many.
+
+    The first job beyond that number is saved in the gate's attribute `behind`.
+    """
     waiters_by_key: dict[GateKey, list[Candidate]] = defaultdict(list)
     for candidate in (yield from _read_waiters({key: to_check.get(key, 0) for key in gates})):
         if candidate.at is not None:
@@ -554,7 +558,11 @@ class KeyedLimitMethods(QueueLimitMethods):
 
 
 def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, selection: Selection) -> list[bytes]:
-    """Free those of `slots` that have leaked, checked again under the gate's lock. Return the ids of their jobs."""
+    """Free leaked slots of concurrency and rate limits, and return the ids of the jobs that held them.
+
+    A slot has leaked if its job is neither ready nor running. `slots` lists the candidates as (limit name, key, job
+    id). Each is checked again under the limit's lock before it is freed.
+    """
     chosen = selection.take(slots, "job", lambda slot: slot[2])
     run_script(tx, lock_gates_and_rules((name, key) for name, key, _ in chosen))
     still_lost = {job_id for *_, job_id in tx.all("repair_find_lost_slots", **bounds)}

@@ -90,7 +90,10 @@ class QueueLimitMethods(StoreMethods):
 
     @retry_transient
     def _declare_limit(self, name: str, rule: QueueRule, by: str) -> bool:
-        """Store a limit that is declared in code, and return whether it changed. It rarely has, so read it first."""
+        """Store a concurrency or rate limit that is declared in code, and return whether it changed.
+
+        The stored limit is usually up to date, so read it before opening a write transaction.
+        """
         stored = self._read_rows("limit_get", rule=name)
         if stored and not _needs_update(stored[0], rule):
             return False

@@ -48,7 +48,10 @@ class QueueReading(StoreMethods):
         return [ShareRow(tenant, int(weight), int(ready), oldest) for tenant, weight, ready, oldest in rows]
 
     def counts(self, cap: int = 100_000) -> dict[State, int]:
-        """Count up to `cap` jobs in each state. The succeeded and cancelled jobs come from the newest `cap` of both."""
+        """Count the jobs in each state, up to a maximum of `cap` per state.
+
+        Succeeded and cancelled jobs share one maximum: only the newest `cap` finished jobs are counted.
+        """
         with self._db.read() as tx:
             return count_states(tx, cap)
 

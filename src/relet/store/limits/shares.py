@@ -50,7 +50,11 @@ class TenantJob(NamedTuple):
 
 
 def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]:
-    """Return all of `jobs`, with `is_shared` set on those that have no tenant and whose queue is in `fair`."""
+    """Include jobs that have no tenant in fair scheduling, in which the tenants of a queue take turns.
+
+    `fair` names the queues that use fair scheduling. Returns all of `jobs`, with `is_shared` set on each job that is in
+    such a queue and has no tenant.
+    """
     queues = frozenset(fair)
     if not queues:
         return jobs
@@ -172,7 +176,10 @@ class ShareMethods(StoreMethods):
 
     @retry_transient
     def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str, *, clear: bool) -> int:
-        """Replace a queue's declared weights, and return how many changed. They rarely have, so read them first."""
+        """Replace the tenant weights declared in code for a queue, and return how many changed.
+
+        The stored weights are usually up to date, so they are read first to avoid a write transaction.
+        """
         stored = {tenant: (weight, origin) for tenant, weight, origin in self._read_rows("weight_rows", queue=queue)}
         new = [tenant for tenant in sorted(weights) if _needs_update(stored.get(tenant), weights[tenant])]
         declared = {tenant for tenant, (_, origin) in stored.items() if origin == CODE}

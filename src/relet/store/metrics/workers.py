@@ -41,7 +41,10 @@ def live_workers(tx: Tx, queue: QueueRow) -> tuple[LiveWorker, ...]:
 
 
 def live_worker(row: SessionRow, of_queue: int = 0) -> LiveWorker:
-    """Convert a worker's row. `of_queue` counts its running jobs of the queue on which the caller reports, if any."""
+    """Convert a worker's database row to a `LiveWorker`, which describes the jobs that the worker can run.
+
+    If the caller is reporting on one queue, `of_queue` is the number of that queue's jobs running on this worker.
+    """
     return LiveWorker(
         row.worker,
         frozenset(json.loads(row.queues)),

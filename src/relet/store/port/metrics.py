@@ -175,7 +175,10 @@ class CostFilter(msgspec.Struct, frozen=True):
     """The size of the time buckets to read, either an hour or a day."""
     since: int
     until: int
-    """The end of the period to query. A bucket is included only if it starts before this time."""
+    """The end of the period to query. Costs are stored in hourly or daily buckets.
+
+    A bucket is included only if it starts before this time.
+    """
     by: Collection[str] = ()
     """The columns by which to group the totals, out of `at` (time), `queue`, `task`, `model`, `tenant` and `kind`."""
     queue: str = ""

@@ -9,7 +9,10 @@ from enum import Enum, auto
 
 
 class PendingWork(Enum):
-    """A kind of maintenance work. The members must have the order of the columns of the statement `pending_work`."""
+    """The kinds of maintenance work that may be pending.
+
+    The members must be in the same order as the columns of the SQL statement `pending_work`.
+    """
 
     DUE = auto()
     """Some delayed jobs may be able to run soon.
@@ -42,7 +45,10 @@ class PendingWork(Enum):
     DEAD = auto()
     """A job has become a dead letter in the last two or three minutes."""
     MUTED = auto()
-    """New dead letters may need resolving: an error is muted, and a run has ended in the last two or three minutes."""
+    """The worker should look for new dead letters whose error an operator has muted, and mark them as resolved.
+
+    This flag is set if at least one error is muted and a job run has finished in the last two or three minutes.
+    """
     HOLDS = auto()
     BULK = auto()
     BUDGETS = auto()

@@ -203,7 +203,10 @@ class ProblemFacts(NamedTuple):
     oldest_dead_at: int | None
     store_created_at: int
     nodes_healthy_at: int | None
-    """When the PostgreSQL servers were last found healthy, or else first checked. None if they were never checked."""
+    """The time at which the PostgreSQL servers were last found healthy.
+
+    If they have never been healthy, this is the time of their first check. None if they have never been checked.
+    """
     old_dead_until: int
     """Dead letters up to this time were there before the store had alerts for their causes."""
     stuck: dict[StuckReason, list[StuckJobs]]

@@ -39,7 +39,7 @@ The highest timeline must be forgotten eventually, because a server may have bee
 """
 
 UNKNOWN = 0
-"""The timeline of a server that does not report one, as some hosted variants of PostgreSQL do not."""
+"""The placeholder for a timeline that the server does not report, as on some hosted variants of PostgreSQL."""
 _CONTENDED = ("40", "55P03", "57014")
 
 

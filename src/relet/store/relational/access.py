@@ -176,7 +176,10 @@ class AccessMethods(StoreMethods):
 
     @retry_transient
     def prune_access(self, audit_before: bytes, once_older_us: int, limit: int) -> int:
-        """Delete up to `limit` each of expired sign-ins, audit entries before an id, and old idempotency keys."""
+        """Delete expired sign-ins, old idempotency keys, and the audit entries before the id `audit_before`.
+
+        At most `limit` rows of each kind are deleted.
+        """
         pieces = {
             "expired sign-ins": one_statement("visit_prune", limit=limit),
             "used sign-in links": one_statement("token_prune"),

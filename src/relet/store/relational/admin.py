@@ -173,7 +173,10 @@ class AdminReading(BulkReading, HoldReading, CauseReading):
         return self._read_rows("view_rows")
 
     def releases(self, since_at: int) -> list[tuple[str, int]]:
-        """Return (name, start of its first worker) for the app's versions deployed since `since_at`, oldest first."""
+        """Return the versions of the app that were deployed since `since_at`, oldest first.
+
+        Each item has the version's name and the time at which its first worker started.
+        """
         return self._read_rows("deployment_rows", since_at=since_at)
 
     def unfinished_tasks(self, cap: int) -> set[str]:

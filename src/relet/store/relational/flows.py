@@ -192,7 +192,7 @@ class FlowMethods(EventRetentionMethods, ABC):
             return deliver_event(tx, event_id, MAX_WAITS_ANSWERED)
 
     def deliver(self, limit: int) -> int:
-        """Deliver emitted events and the outcomes of child jobs to the flows that wait for them, and wake those.
+        """Deliver emitted events and the outcomes of child jobs to the flows that wait for them, and wake the flows.
 
         Returns the amount of work found. If that reaches `limit`, there may be more.
         """

@@ -120,7 +120,7 @@ def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[s
 def encode_seen_successes(schedule: Schedule, success_counts: Mapping[str, int]) -> str:
     """Return how often each schedule that `schedule` depends on has succeeded, as JSON such as `{"import": 7}`.
 
-    It is saved with each job of `schedule`, and later passed to `unmet` as `seen`.
+    It is saved in the schedule's row whenever the schedule creates a job, and later passed to `unmet` as `seen`.
     """
     return msgspec.json.encode(
         {name: success_counts[name] for name in schedule.depends_on if name in success_counts}

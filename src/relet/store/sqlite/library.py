@@ -138,7 +138,10 @@ class Libraries:
             )
 
     def is_first_report(self, path: Path, gone: tuple[int, int] | None) -> bool:
-        """Return True only on the first call for a deleted or replaced file. `gone` is its (device, inode)."""
+        """Return True only on the first call for a deleted or replaced file, so that the process reports it once.
+
+        `gone` identifies the file that used to be at `path`, as (device, inode).
+        """
         with self._lock:
             before = self._reported_missing.get(str(path))
             self._reported_missing[str(path)] = gone
@@ -288,7 +291,10 @@ def _record_checkout(_connection: object, _record: object, proxy: Any) -> None:
 
 
 def _driver_connection(ref: weakref.ref[Any]) -> Any:
-    """Return the `sqlite3` connection behind a SQLAlchemy proxy (also through aiosqlite), or None after its return."""
+    """Return the `sqlite3` connection behind a SQLAlchemy proxy, or None if it is back in the pool.
+
+    This also works through aiosqlite.
+    """
     proxy = ref()
     if proxy is None or not proxy.is_valid:
         return None

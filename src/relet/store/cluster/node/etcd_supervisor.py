@@ -146,7 +146,10 @@ def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
 INSPECT_US = 5 * SECOND
 SHRINK_TIMEOUT_US = 5 * MINUTE
 MAX_QUOTA_SHARE = 0.75
-"""The space alarm is cleared only once etcd's file fits this share of its quota, so that it does not return at once."""
+"""The fraction of etcd's storage quota to which its file must shrink before the out-of-space alarm is cleared.
+
+The margin keeps the alarm from returning at once.
+"""
 
 
 class _Peer(msgspec.Struct, frozen=True, rename={"urls": "peerURLs"}):

@@ -136,7 +136,10 @@ class Follower:
         return True
 
     def _apply(self, replica: Replica, pair: KeyValue) -> None:
-        """Apply one log entry, unless its local writer has committed it first. Retry while the replica is locked."""
+        """Apply one entry of the cluster's replicated log to this node's database. Retry while the database is locked.
+
+        If a process on this node wrote the entry, that process may commit the changes first. The entry is then skipped.
+        """
         if replica.position().number >= pair.version:
             return
         logged_entry = load_entry(self._history, pair)

@@ -28,7 +28,10 @@ from relet.store.cluster.peers import STATUS_TIMEOUT_US, fetch_statuses
 from relet.store.sqlite.driver import ApswDriver
 
 ELECTION_GRACE_US = 5 * SECOND
-"""How long writes wait for a leader election after etcd has stopped replying. Later ones are refused at once."""
+"""How long writes keep waiting after etcd has stopped replying. This is long enough for a leader election.
+
+After that time, writes are refused at once.
+"""
 MAX_UNLOCKED_CHECKS = 4
 """After this many checks find the database unlocked, the process whose turn it is to write is presumed dead.
 
@@ -40,7 +43,10 @@ A live process locks the database as soon as its turn comes.
 
 
 class Monitor:
-    """Checks about twice a second that this node can reach a majority, and that no stuck writer blocks the others."""
+    """Checks about twice a second that this node can reach a majority of the cluster's nodes.
+
+    It also keeps a stuck process from blocking the writes of the others. Each call of `step` is one check.
+    """
 
     def __init__(self, node: NodeContext, writer_queue: WriterQueue) -> None:
         self._node = node
@@ -198,7 +204,11 @@ class ClockWatch:
 
 
 class ClockCheck:
-    """Compares the clocks at every `step()` until another node has confirmed ours, and then every `COMPARE_US`."""
+    """Checks regularly that this node's clock agrees with the clocks of the other nodes.
+
+    Until another node has confirmed the time, the check runs on every call of `step()`. After that, it runs once every
+    `COMPARE_US` microseconds.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node

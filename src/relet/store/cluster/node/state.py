@@ -35,7 +35,11 @@ class NodeContext:
         self.tls = tls_context(folder)
         self.status = NodeStatus(obstacle=NODE_STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
-        """Keeps the periodic task from publishing the old progress report again while the replica is being replaced."""
+        """Keeps two threads from updating this node's progress report in etcd at the same time.
+
+        One thread regularly reports how up to date the node's database is. Another deletes that report before it
+        replaces the database. Without the lock, the first thread could publish the old report again.
+        """
         self.outvoted = Event()
         """Set when the replica must be replaced, because the other two nodes agree on different data."""
         self.peer_statuses: Mapping[int, NodeStatus] = {}
