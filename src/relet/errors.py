@@ -147,7 +147,9 @@ class Unstorable(StoreError):
 
 
 class SchemaMismatch(StoreError):
-    """The database's schema is too old or too new for this version. Nothing was written. See `relet migrate status`."""
+    """The database's schema is too old or too new for this version of Relet.
+    Nothing was written. See `relet migrate status`.
+    """
 
 
 class TablesMissing(SchemaMismatch):
@@ -169,9 +171,10 @@ class ModuleFailed(ReletError):
 
 
 class StepFailed(ReletError):
-    """Raised inside a flow when one of its steps has failed permanently, and again each time that the flow resumes.
+    """Raised inside a flow (a durable workflow) when one of its steps has failed permanently.
 
-    Relet does not keep the exception that made the step fail, but the attribute `kind` holds its class name.
+    Relet does not keep the exception that made the step fail, but the attribute `kind` holds its class name. Relet
+    remembers the failure, so the step raises the same StepFailed each time that the flow resumes.
 
     If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
     reverses its finished steps by running their `undo` tasks.

@@ -91,7 +91,9 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Pass the database's URL as `url`, such as "postgresql://host/shop". SQLAlchemy's `URL` object works too.
+        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop".
+
+        SQLAlchemy's `URL` object works too.
 
         Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
         `relet.toml`. The default is "sqlite:///relet.db".
@@ -246,13 +248,15 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         """Declare a spending limit per hour, day, week or month (UTC): `app.budget("llm", "20 USD/day", queue="ai")`.
 
         A budget adds up the costs that jobs report, for example with `ctx.cost`. A budget in USD counts only costs in
-        USD. When the whole amount is spent, Relet stops jobs until the period ends. Running jobs continue.
+        USD. When the whole amount is spent, the jobs that you select with `queue`, `closes` or `limit` do not start
+        until the period ends. Running jobs continue.
 
-        - `queue`, `task`, `tenant`, `model`: count only this part of the spending. A model may be given as "claude*".
+        - `queue`, `task`, `tenant`, `model`: count only this part of the spending. `model` may be a pattern, such as
+          "claude*".
         - `warn`: the fraction of the amount at which Relet emits the event `budget.warned`, 0.8 by default.
         - `closes`: the names of the queues that a spent budget pauses. The default is `queue`.
         - `on_exceeded`: with "reject", those queues refuse new jobs instead of pausing.
-        - `limit`: the name of a `Limit`. A spent budget stops the tasks that share it, so no queue needs to pause.
+        - `limit`: the name of a `Limit`. Once the budget is spent, no job of the tasks that share it starts.
         - `per`: with "tenant", each customer may spend the full amount, and only that customer's jobs then stop. A
           job's tenant comes from its tag `tenant` or the task option `fair_by`. You must also pass `limit`, and that
           `Limit` must apply to each customer separately.
@@ -553,7 +557,10 @@ class App(WithAliases, EventMixin, WasmMixin, AppAdvice, AdminMixin, aliases=APP
         ).asgi
 
     def inline(self, *, errors: Literal["report", "raise", "ignore"] | None = None) -> AbstractContextManager[Harness]:
-        """For tests: in the `with` block, each job runs as soon as it is enqueued. See `relet.testing.inline`."""
+        """For tests: within a `with app.inline():` block, each job runs to completion as soon as it is enqueued.
+
+        See `relet.testing.inline`.
+        """
         from relet.testing import inline
 
         return inline(self, errors=errors)

@@ -146,7 +146,8 @@ class _Missing:
 class AdviceBase:
     """A base class that makes the methods of other job queues raise an AttributeError with a hint.
 
-    A subclass passes `table`, which has the hint for each name. Type checkers, `hasattr` and `dir` do not see them.
+    A subclass passes `table`, which maps each method name to its hint. Type checkers, `hasattr` and `dir` do not see
+    these methods.
     """
 
     __slots__ = ()

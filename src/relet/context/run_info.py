@@ -74,7 +74,7 @@ class RunInfo(msgspec.Struct):
 
 
 class ParentResult:
-    """The outcome and result of a job or batch that the running job depends on."""
+    """The outcome and result of a parent, which is a job or batch that the running job depends on."""
 
     __slots__ = ("_decode", "id", "outcome", "task")
 

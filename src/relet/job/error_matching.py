@@ -38,7 +38,10 @@ KeyError and ValueError are left out, because tasks often raise them on purpose.
 """
 
 OUTAGE_ATTEMPTS = 10
-"""The attempts that a task without its own retry policy gets in an outage. Together they span four to nine minutes."""
+"""The default number of attempts for a job that fails because an external service is down.
+
+It applies to tasks without their own retry policy. Together these attempts span four to nine minutes.
+"""
 
 _TEMPORARY_STATUSES = frozenset({408, 421, 425, 429, 450, 452, 502, 503, 504, 529})
 """HTTP and SMTP status codes that indicate a temporary failure."""
@@ -141,7 +144,8 @@ def _match_explicitly(
 ) -> bool | None:
     """Return True if the error matches a type in `include`, False if it matches one in `exclude`, or else None.
 
-    If one member of an exception group gives True and another gives False, the result is `prevails`.
+    The error's causes and the members of an exception group are checked too. If one member of a group gives True and
+    another gives False, the result is the value of `prevails`.
     """
     if isinstance(error, exclude):
         return False

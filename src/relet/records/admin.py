@@ -48,7 +48,10 @@ class BulkPreview(Record, frozen=True):
     undoable: bool
     """Whether this kind of bulk action can be undone. Even then, some jobs, such as deleted flows, may stay changed."""
     at: datetime
-    """When the jobs were counted. Start the bulk action with this as `as_of`, to exclude jobs enqueued later."""
+    """The time at which the jobs were counted.
+
+    Pass it as `as_of` when starting the bulk action, to exclude jobs that were enqueued later.
+    """
     cancelled_dependents: int = 0
     """For a retry, the number of dependent jobs that stay cancelled unless `dependents` is set."""
     interrupted_skipped: int = 0

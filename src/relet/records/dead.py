@@ -114,7 +114,10 @@ class CauseInfo(Record, frozen=True):
 
 
 class MutedCause(Record, frozen=True):
-    """A known error of one task that an operator has muted, so that its new dead letters are resolved automatically."""
+    """An error that an operator has muted for one task, because it is already known.
+
+    When another job of that task fails permanently with this error, Relet marks the failure as resolved automatically.
+    """
 
     key: str
     task: str

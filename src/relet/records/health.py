@@ -101,7 +101,10 @@ class Span(Record, frozen=True):
     since: datetime | None
     """The start of the period, or the time at which uptime monitoring began if that is later."""
     paused_seconds: float
-    """The time for which the queue was paused with a reason or an end time, which does not count as downtime."""
+    """The time for which the queue was deliberately paused, which does not count as downtime.
+
+    A pause is deliberate if it was given a reason or an end time.
+    """
 
     @classmethod
     def of(cls, uptime: Uptime) -> Span:

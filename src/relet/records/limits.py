@@ -14,7 +14,11 @@ from relet.store.port.rows import GateRow, LimitRow
 
 
 class KeyInfo(Record, frozen=True):
-    """The usage of a concurrency or rate limit for one key, such as a customer id with `per="{customer_id}"`."""
+    """How much of a concurrency or rate limit is in use for one key, such as one customer.
+
+    For example, a limit with `per="{customer_id}"` applies to each customer separately, and has one of these records
+    for each customer id.
+    """
 
     key: RedactedText
     """The value, such as a customer id, for which the limit is counted separately. Empty if all jobs count together."""

@@ -129,7 +129,10 @@ class QueueInfo(Record, frozen=True):
 
 
 class ShareInfo(Record, frozen=True):
-    """The weight of one tenant in a queue. With `fair_by="{customer_id}"`, for example, each customer id is a tenant.
+    """The weight of one tenant, such as a customer or team, in a queue.
+
+    The higher a tenant's weight, the more of its jobs start compared with those of other tenants. The task option
+    `fair_by="{customer_id}"`, for example, makes each customer id a tenant.
 
     A queue lists each tenant that has jobs in it, or had some recently. It also lists each tenant whose weight you have
     set, even without jobs.

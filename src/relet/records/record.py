@@ -86,7 +86,9 @@ name.
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A read-only snapshot of one object, such as a job. Python, `--json` and the HTTP API return the same content.
+    """A read-only snapshot of one object, such as a job.
+
+    Python, the CLI's `--json` and the HTTP API return the same content.
 
     Ids are UUIDs, and times are UTC datetimes. Some counts stop at a maximum, and that value then means "this many or
     more". Later versions may add fields, but never remove one or change its meaning. A field with a different name in

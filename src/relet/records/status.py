@@ -52,7 +52,9 @@ class ScheduleCounts(Record, frozen=True):
 class Status(Record, frozen=True):
     """An overview of the jobs, queues, workers and problems.
 
-    The field `breakers` lists only the circuit breakers that are holding work back: the open and half-open ones.
+    The field `breakers` lists only the circuit breakers that are holding work back, usually after repeated failures.
+    Such a breaker either blocks all the work that it guards (it is open), or lets only a few trial runs through (it is
+    half-open).
     """
 
     url: str

@@ -51,7 +51,7 @@ class HttpProblem(Exception):
     """The message that unauthenticated callers get instead of `detail`. If it is empty, they get `detail`."""
 
     def for_caller(self, scope: Scope) -> HttpProblem:
-        """Return this error as the caller may see it, which depends on `public`."""
+        """Return this error as the caller may see it. An unauthenticated caller gets the `public` message, if any."""
         return self if not self.public or AUTHENTICATED in scope else replace(self, detail=self.public, public="")
 
     def body(self, instance: str) -> bytes:

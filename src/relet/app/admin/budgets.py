@@ -49,10 +49,10 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        With `per="tenant"`, pass a tenant's name as `key` to let that tenant overspend. Without `key`, no tenant's
-        budget is lifted.
+        If the budget has `per="tenant"`, pass a tenant's name as `key` to let that tenant overspend. Without `key`, no
+        tenant's budget is lifted.
 
-        Returns False if the budget was not blocking any queue or `Limit`. Raises NotFound if it does not exist.
+        Returns False if the budget was not blocking any queue or `Limit`. Raises NotFound if the budget does not exist.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 
@@ -80,7 +80,10 @@ class Budget(Handle):
 
 
 class Budgets(Handles[Budget]):
-    """Use `app.budgets` to iterate over the spending limits, or to get one by name: `app.budgets["claude"]`."""
+    """Use `app.budgets` to inspect and change the spending limits that `app.budget` declares.
+
+    Iterate over the budgets, or get one by name: `app.budgets["claude"]`.
+    """
 
     _handle = Budget
 

@@ -95,7 +95,8 @@ class BulkActions(AdminNamespace):
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Reverse the changes that a bulk action has made.
 
-        Cancelled jobs are enqueued again as new copies. Deleted flows cannot be restored.
+        If the action cancelled jobs, they are enqueued again as new copies. If it deleted jobs, any flows among them
+        cannot be restored.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """

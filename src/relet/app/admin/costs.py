@@ -1,7 +1,9 @@
-"""`app.costs`, the Python interface to `relet.operations.costs`.
+"""`app.costs`: sum the usage and costs that jobs have reported.
 
-app.costs.sum(by=["task", "day"], since="30d")
-app.costs.total(since="24h")["USD"]
+This is the Python interface to `relet.operations.costs`.
+
+    app.costs.sum(by=["task", "day"], since="30d")
+    app.costs.total(since="24h")["USD"]
 """
 
 from __future__ import annotations

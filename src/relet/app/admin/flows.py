@@ -82,6 +82,6 @@ class Flows:
         Returns the number of waiting `flow.wait_for` calls that received the event.
 
         Unlike `app.emit`, this never joins your database transaction. An event that you send inside Django's `atomic()`
-        or `app.bind` stays sent even if you roll back.
+        stays sent even if you roll back. The same holds for a transaction that you have passed to `app.bind`.
         """
         return run_operation(self._app, flows.emit, by, event=event, value=flows.to_event_value(event, value)).answered

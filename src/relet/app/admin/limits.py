@@ -81,7 +81,9 @@ class SharedLimit(Handle):
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
-        """Return a page of the limit's usage for each value of `per`, such as a customer id, sorted by that key.
+        """Return a page of the limit's usage by key, sorted by key.
+
+        If a `Limit` has `per="{customer_id}"`, it applies to each customer separately, and each customer id is a key.
 
         For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """
@@ -89,7 +91,10 @@ class SharedLimit(Handle):
 
 
 class SharedLimits(Handles[SharedLimit]):
-    """Use `app.limits` to iterate over the tasks' shared limits, or to get one by name: `app.limits["stripe"]`."""
+    """Use `app.limits` to inspect and change the rate and concurrency limits that tasks declare with `Limit`.
+
+    Iterate over the limits, or get one by name: `app.limits["stripe"]`.
+    """
 
     _handle = SharedLimit
 

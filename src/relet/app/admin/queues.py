@@ -103,7 +103,10 @@ class Queue(Handle):
         return bool(run_and_count(self._app, queues.unshare, by, name=self.name, tenant=tenant))
 
     def shares(self) -> list[ShareInfo]:
-        """List the tenants that share this queue with their numbers of ready jobs, the largest number first."""
+        """List the tenants (such as customers) that share this queue, and how many jobs each has ready to run.
+
+        The tenant with the most ready jobs comes first.
+        """
         return run_operation(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:

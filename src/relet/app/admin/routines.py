@@ -221,7 +221,10 @@ class ScheduleHandle(RoutineHandle):
     def __init__(self, app: AdminApp, name: str, changed: bool | None = None) -> None:
         super().__init__(app, name)
         self.changed = changed
-        """On the result of `app.schedules.upsert`, True unless an identical schedule already existed."""
+        """On the result of `app.schedules.upsert`, whether that call created the schedule or changed it.
+
+        False means that an identical schedule already existed.
+        """
 
     def status(self) -> ScheduleStatus:
         """Return the schedule's definition and current state."""

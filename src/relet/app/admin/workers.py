@@ -43,7 +43,8 @@ class Workers(AdminNamespace):
 
         The worker waits for its jobs without a limit, until a signal starts its `grace` or you call `stop`.
 
-        All workers with that name are asked, and the call returns their ids. Raises NotFound if there is none.
+        If several workers have the name that you pass, all of them are asked. Returns the ids of the workers that were
+        asked. Raises NotFound if there is no such worker.
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 

@@ -362,7 +362,10 @@ class Enqueue:
         self._jobs = jobs
         self._created = created
         self.headers: dict[str, str] = {}
-        """Strings that are stored with each job, for the task to read as `ctx.headers`. Set them before the `yield`."""
+        """A dictionary of strings that is stored with each job, and that the task can read as `ctx.headers`.
+
+        Set the headers before your `app.around_enqueue` hook reaches its `yield`, where Relet writes the jobs.
+        """
         self.trace: dict[str, str] = {}
         """A dictionary for a tracing library to fill with its trace context. The task reads it as JSON in `ctx.trace`.
         """

@@ -13,7 +13,10 @@ from relet.web.pages.page import Page, PageData, PageRequest
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Compare a job with its task's last successful job that was enqueued before it, or else with the newest one."""
+    """Load the comparison of a job with a successful job of the same task.
+
+    The last successful job enqueued before this one is used. If there is none, the newest successful job is used.
+    """
     bad: ShownJob = request.read("jobs.show", id=request.path_params["id"])
     if not request.may("jobs.list"):
         return {"bad": bad, "good": None, "rows": []}

@@ -306,7 +306,10 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
 
 
 def decision_of(value: Any) -> str:
-    """Return "approved" or "declined" for a boolean, or a value with a decision field. Otherwise return "answered"."""
+    """Return the word that describes a user's answer to a flow: "approved", "declined" or "answered".
+
+    The first two are used if the event's value is a boolean, or has a boolean field such as `approved`.
+    """
     values = (argument(value, [name] if name else []) for name in DECISION_FIELDS)
     return next(("approved" if value else "declined" for value in values if isinstance(value, bool)), "answered")
 

@@ -193,7 +193,11 @@ def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
 
 
 RESTART_US = HOUR
-"""How long after a Python worker exits the server still expects it to restart, and keeps the values that it saved."""
+"""How long after a worker exits the web server still expects it to restart.
+
+Python workers and the web server both save the app's limits and schedules to the database. During this time, the server
+does not overwrite the values that the worker saved.
+"""
 
 
 def declare_as_server(store: Store, app: App) -> DeclareResult:
