@@ -142,7 +142,10 @@ class Parser(argparse.ArgumentParser):
         self.usage_error(f"there is no flag {flag!r}", None if hint else closest_match(name, flags), hint)
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
-        """Print a usage error with "Did you mean …?", or else with `fallback_hint`, and exit with status 2."""
+        """Print a usage error and exit with status 2.
+
+        The error includes "Did you mean …?" if there is a `suggestion`, and otherwise the text `fallback_hint`.
+        """
         hint = f"Did you mean {suggestion!r}?" if suggestion else fallback_hint
         lines = (f"relet: {printable(message)}", *([hint] if hint else []), f"See: {self.prog} --help")
         self.exit(2, "\n  ".join(lines) + "\n")

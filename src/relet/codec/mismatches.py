@@ -168,7 +168,10 @@ def _is_rounded(number: int) -> bool:
 
 
 def with_quoted_decimals(shape: Shape, text: str) -> str:
-    """Quote the numbers that are meant for a `Decimal`, so that pydantic reads every digit. Invalid JSON is kept."""
+    """Write the numbers that are meant for a `Decimal` as JSON strings, from which pydantic reads every digit.
+
+    Invalid JSON is returned unchanged.
+    """
     if _survives_parsing(text) or not _FRACTION.search(f",{text}"):
         return text
 

@@ -290,7 +290,10 @@ def validate_payload(value: object, subject: str, *, naive: bool = False) -> Non
 
 
 def find_violation(value: object, path: str = "", depth: int = 0, naive: bool = False) -> tuple[str, str] | None:
-    """Return the path and the problem of the first violation in `value`, which must consist of built-in types."""
+    """Return the path and a description of the first part of `value` that violates the payload rules, or None.
+
+    `value` must consist of built-in types.
+    """
     if isinstance(value, (dict, list, tuple)):
         if depth >= MAX_DEPTH:
             return path, f"it is nested deeper than {MAX_DEPTH} levels"

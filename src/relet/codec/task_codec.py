@@ -79,7 +79,10 @@ from relet.formats.textsafe import shown
 from relet.runtime.forksafe import cached_property
 
 UNHINTED_RESULT_CHECKS = 10
-"""How many results of a task without a return type hint are checked for values that JSON would change."""
+"""How many results of a task without a return type hint are checked for values that JSON would change.
+
+An example is a date, which comes back as a string. To save time, only the first results of each task are checked.
+"""
 STORED_UNCHANGED = "The stored value was not changed."
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)

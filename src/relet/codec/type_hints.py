@@ -281,7 +281,7 @@ def _child_types(node: tree.Type) -> list[tree.Type]:
 
 
 def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
-    """Return the `RequiredChecks.equality` of this type."""
+    """Return the strictest `CheckLevel` that `==` can verify for this type. See `RequiredChecks.equality`."""
     if isinstance(node, tree.AnyType | tree.DecimalType):
         return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1).
     if isinstance(node, tree.EnumType):

@@ -75,7 +75,7 @@ class Cron(msgspec.Struct, frozen=True):
     hourly: bool
     """Whether the expression matches all 24 hours of the day, as "15 * * * *" does."""
     repeats: bool
-    """Whether a run in an overlap is due both times."""
+    """Whether the schedule also runs in the repeated hour when the clocks go back."""
 
     def matches_from(self, local: int) -> Iterator[int]:
         """Yield the matching local times from `local` on, in ascending order.
@@ -304,7 +304,10 @@ class _Span(msgspec.Struct, frozen=True):
     top: int
     offset: int
     gap_due_at: int | None
-    """The time at which this span starts, if a run fell into the gap before it and is due then. Otherwise None."""
+    """The due time of a run that was skipped when the clocks went forward, or None if no run was skipped.
+
+    Such a run takes place at the start of this span.
+    """
 
 
 class LocalTimes(msgspec.Struct, frozen=True):
@@ -370,7 +373,11 @@ class LocalTimes(msgspec.Struct, frozen=True):
             local_seen_until = max(local_seen_until, top)
 
     def _gap_skipped_a_match(self, local_seen_until: int, low: int) -> bool:
-        """Return whether a run fell into a gap and must be made up. It need not be if a run is due at `low` anyway."""
+        """Return whether a cron schedule must make up for a run that it missed when the clocks went forward.
+
+        For example, if the clocks jump from 02:00 to 03:00, a 02:30 run takes place at 03:00. No extra run is needed if
+        the schedule runs at 03:00 anyway.
+        """
         if low <= local_seen_until or self.cron.hourly:
             return False
         return self.cron.count(local_seen_until, low) > 0 and self.cron.count(low, low + 1) == 0

@@ -35,7 +35,10 @@ def unsupported(what: str, reason: str) -> ReletError:
 
 
 def binds_of(session: Session) -> list[Any]:
-    """Return the distinct engines and connections of `Session(binds=…)`, which are private before SQLAlchemy 2.1."""
+    """Return the engines and connections that were passed as `Session(binds=…)`, without duplicates.
+
+    Before SQLAlchemy 2.1, they are available only through a private attribute.
+    """
     binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
     return list(dict.fromkeys(binds.values()))
 

@@ -12,7 +12,10 @@ from relet.store.port.store import Store
 
 
 class WakeHeldJobs:
-    """Make the postponed jobs of a paused or throttled customer ready, as soon as they are allowed to run."""
+    """Make jobs ready again that were postponed because an operator had paused or throttled their customer.
+
+    A job becomes ready as soon as the pause or throttle allows it to run.
+    """
 
     name = "release held jobs"
     every_us = SECOND

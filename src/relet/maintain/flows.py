@@ -52,7 +52,11 @@ class SweepFlows:
         self._plain_tasks = plain_tasks
         self._after: bytes | None = None
         self._search: HorizonSearch | None = None
-        """The search for the cutoff, or None between cleanups. It is slow, so all batches of a cleanup share it."""
+        """The search for the cutoff of the cleanup in progress. None between cleanups.
+
+        One cleanup deletes events in several batches. The cutoff is kept for all of them, because it is slow to
+        compute.
+        """
         self._dead_after: bytes | None = None
         """Where the cleanup continues to mark the dead letters of plain tasks. None if it has marked them all."""
         self._checked_at: int | None = None

@@ -80,7 +80,10 @@ class WriteMetrics:
         self._clock = clock
         self._emit = emit
         self._samples: deque[tuple[int, int, int]] = deque([(clock.steady(), 0, 0)])
-        """Recent totals, as (time, successes, failures). The oldest precedes the health window, as its baseline."""
+        """Recent samples of the worker's totals, as (time, successes, failures).
+
+        The oldest sample is from before the health check's time window, and serves as the baseline for that window.
+        """
         self._evaluated_at = clock.steady() - HEALTH_CHECK_US
         """The time of this worker's last health check.
 

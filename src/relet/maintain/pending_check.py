@@ -38,7 +38,10 @@ _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.
 
 
 class PendingCheck:
-    """Polls the store for operator commands, and for the work that maintenance tasks name in their `runs_when`."""
+    """Polls the store for operator commands and for background work.
+
+    A maintenance task sleeps until this poll finds the kind of work that the task names in `runs_when`.
+    """
 
     name = "check pending work"
 
@@ -60,7 +63,11 @@ class PendingCheck:
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
         """The kinds of work that were pending at the last poll."""
         self.skip_polls_until = FAR_PAST
-        """Until when the heartbeat thread need not poll for operator commands. Each poll that finds none extends it."""
+        """The time until which the heartbeat thread need not poll for operator commands, such as "stop".
+
+        This avoids duplicate queries, because `PendingCheck` looks for those commands too. Each check that finds no
+        command extends the time.
+        """
         self._busy_us = BUSY_WITH_FLOWS_US if has_flows else BUSY_US
         self._session = session
         self._tasks = tasks

@@ -121,7 +121,11 @@ class ReclaimLocal(msgspec.Struct):
         return delay_us
 
     def _reclaim_dead(self, store: Store, free: set[bytes], causes: Mapping[bytes, str]) -> int | None:
-        """Requeue the jobs of dead workers. If a death is unexplained, first give the supervisor time to report why."""
+        """Requeue the jobs of dead workers on this host, and mark those workers as ended.
+
+        A worker that died for an unknown reason is handled a little later. That gives its supervisor time to report the
+        reason.
+        """
         rows = store.insights.sessions()
         dead = self.dead(rows)
         unexplained = {row.id for row in dead} - causes.keys()

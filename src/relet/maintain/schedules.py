@@ -36,7 +36,10 @@ class FireSchedules(msgspec.Struct):
     notify_work: NotifyWork
     emit: Emitter
     fired_once: set[str] | None = None
-    """The schedules that have fired, if this is a `--burst` worker, which lets each create only one job. Else None."""
+    """For a `--burst` worker, the names of the schedules that have already created a job. Otherwise None.
+
+    A `--burst` worker exits when it runs out of work, so it lets each schedule create only one job.
+    """
     _unreadable: frozenset[str] = frozenset()
 
     def run(self, store: Store) -> int | None:

@@ -17,7 +17,10 @@ from relet.store.port.values import Seat
 PREFERRED_WAIT_POLLS = 3
 """For how many polls a standby worker leaves a free seat to a preferred worker, which is one with a lower `rank`."""
 STARTUP_WAIT_POLLS = 20
-"""The same wait if it has not yet seen an active worker, because a preferred one may still be starting."""
+"""For how many polls a standby worker leaves a free seat alone if it has not yet seen any active worker.
+
+A preferred worker may still be starting.
+"""
 PROMISE_WAIT_POLLS = 30
 """For how many polls a standby worker leaves the seat to a chosen successor that has not taken over."""
 
@@ -71,7 +74,10 @@ class AcquireSeat(msgspec.Struct):
         return None
 
     def _should_wait(self, seat: Seat) -> bool:
-        """Return whether to leave the seat to a preferred worker. The wait is limited, because it may be stuck."""
+        """Return whether to leave the free seat to a preferred worker for now.
+
+        The wait is limited, because that worker may be stuck even though its lease is still valid.
+        """
         if seat.heir is not None or not self.rank:
             return False
         self._free_polls += 1

@@ -29,7 +29,10 @@ BulkKindName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "re
 REPEATING_KINDS = ("retry", "again")
 FINISHED = (State.SUCCEEDED, State.CANCELLED)
 MAX_TRANSACTION_CHARS = 2_000_000
-"""The maximum size of the copies or backups that one transaction writes. A cluster accepts at most 8 MB."""
+"""The maximum size of the job data (copies or backups of jobs) that a bulk action writes in one transaction.
+
+A cluster accepts at most 8 MB per transaction.
+"""
 BACKUPS_PER_READ = 25
 """The number of jobs to back up at once. It is small because a backup includes the job's log, of unknown size."""
 _RAN_AGAIN = "it has run again since it was selected"
@@ -93,7 +96,11 @@ class BulkRun(NamedTuple):
     undo_data: dict[bytes, JobSnapshot | Backup]
     """The data needed to undo the change to each job, by job id. The change functions fill it in."""
     blocked: dict[bytes, str]
-    """The jobs that an undo cannot restore right now, each with the reason. The undo stops, and can be repeated."""
+    """The jobs that an undo of the bulk action cannot restore right now, as {job id: reason}.
+
+    For example, a job's queue may be closed to new jobs. The undo then stops, and these jobs are tried again when the
+    user repeats it.
+    """
     deferred: set[bytes]
     """The ids of the jobs to delete in the next transaction, because their backups do not fit into this one."""
 
@@ -264,7 +271,10 @@ def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Return an error text if a copy would lose the job's links to its dependencies or its flow, or else ""."""
+    """Return an error text if the job depends on other jobs or is part of a flow, or else "".
+
+    Such a job cannot be copied, because the copy would lose those links.
+    """
     parents = run.store.insights.parents(row.id) if ties.has_parents else ()
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"

@@ -39,7 +39,11 @@ Reading all jobs would be too slow. The customer's name may be stored in a job's
 index.
 """
 MAX_OLDER_COUNTED = 500
-"""How many older jobs of other customers to count, because the newest `MAX_COUNTED` may all belong to one."""
+"""How many extra jobs to count, so that one busy customer cannot crowd the others out of the statistics.
+
+The statistics cover the newest `MAX_COUNTED` jobs in each state, which may all belong to one customer. The extra jobs
+are older jobs of the other customers.
+"""
 COUNT_TIME_LIMIT_US = 500 * MS
 
 
@@ -132,7 +136,11 @@ _JobGroups = Counter[tuple[str, str, str, str]]
 
 
 def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups, Counter[str]]:
-    """Group the jobs. Also return how many of the newest were read per state, which is at most `MAX_COUNTED`."""
+    """Count jobs by customer, state, task and error.
+
+    The second result says how many of the newest jobs were read in each state. If that number has reached
+    `MAX_COUNTED`, the counts may be incomplete.
+    """
     rows = insights.customer_jobs(since, MAX_COUNTED)
     seen = Counter(row.state for row in rows)
     groups = _group_jobs(field, rows)

@@ -411,7 +411,10 @@ def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
 
 
 def _interpretations(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
-    """Yield a predicate for each meaning of a search term, which may be text or a job id. Raises UsageError."""
+    """Yield a predicate for each way to interpret a search term. For example, a word may be text or a job id.
+
+    Raises UsageError.
+    """
     field, value = term.field, term.value
     _check_term(term)
     if short := term.job_id:

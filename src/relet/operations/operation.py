@@ -115,7 +115,10 @@ class Host(Protocol):
 
 
 class AuditDetails(msgspec.Struct):
-    """What an action reports for its audit entry. `was` and `became` are the changed object before and after it."""
+    """The details that an action reports for its audit log entry.
+
+    `was` is the changed object, such as a queue, before the change. `became` is that object after the change.
+    """
 
     done: int | None = None
     """The number of items that were changed."""
@@ -139,7 +142,10 @@ class Invocation(msgspec.Struct):
     release_store: Callable[[], None] | None = None
     """A function that returns the connection behind `store` to the app, if it is one that the app's threads share."""
     on_item: Callable[[Any], object] | None = None
-    """A callback that gets the result for each item that an action on many changes, or would change in a dry run."""
+    """A callback for actions that change many objects, called with the result for each object.
+
+    With `dry_run`, it is called for each object that would change.
+    """
     on_progress: Callable[[int, int], object] | None = None
     """A callback for long searches and changes. It gets the numbers of jobs searched and changed since its last call."""
     confirmed_ids: Container[str] | None = None
@@ -230,7 +236,10 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     """
 
     name: str
-    """The name that appears in the audit log, and that a token's scopes, such as "queues.*", must match."""
+    """The name of this query or action, for example `queues.pause`.
+
+    The name appears in the audit log. An API token's permissions are patterns, such as "queues.*", that must match it.
+    """
     method: str
     path: str
     """The URL path relative to the API root. A placeholder such as `{name}` refers to a field of the input."""

@@ -47,7 +47,7 @@ class Role(IntEnum):
 
 
 Via = Literal["token", "browser", "open", "python", "cli", "mcp"]
-"""How a caller was identified. "open" stands for a server that requires no authentication."""
+"""How a caller was identified, for example by an API token. "open" means that the server requires no authentication."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,11 @@ class Scaler:
         return RequestEstimate(min(online), Weigh(self._request_number, len(online), program.scaling.within_us))
 
     def _stabilize(self, program: Program, wanted: int, now: int) -> int:
-        """Add the estimate `wanted`, and return the highest of the cool-down period, within the allowed range."""
+        """Smooth the estimates of how many workers are needed, and return how many to run.
+
+        `wanted` is the newest estimate. The result is the highest estimate of the last cool-down period, clamped to the
+        configured minimum and maximum.
+        """
         scaling = program.scaling
         self._estimates = [estimate for estimate in self._estimates if now - estimate.at < scaling.cooldown_us] + [
             WorkerEstimate(now, wanted)

@@ -479,7 +479,11 @@ def _usage_sample(before: UsageSample | None, current_usage: ProcessUsage, now: 
 
 # ── Rolling reloads ───────────────────────────────────────────────────────────────────────────────────────────────────
 class RollingReload:
-    """Chooses the next process to replace, and aborts as soon as a new one fails to become ready. It does no I/O."""
+    """The progress of a rolling reload. It chooses the next process to replace, and records each result.
+
+    It replaces the supervised processes one or a few at a time, and is aborted as soon as a new process fails to become
+    ready. This class does no I/O.
+    """
 
     def __init__(self, slots: Mapping[str, int], reason: str, on_done: Callable[[str], None]) -> None:
         """Prepare a rolling reload of supervised processes.

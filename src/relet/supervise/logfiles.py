@@ -148,7 +148,10 @@ class LogFolder:
 
 
 def archives(path: Path) -> dict[int, Path]:
-    """Return a log's rotated files by number. Of a file that is being compressed, return the uncompressed form."""
+    """Return a log's rotated files by their number.
+
+    While a file is being compressed it exists in both forms, and the uncompressed one is returned.
+    """
     by_number: dict[int, Path] = {}
     for file in sorted(path.parent.iterdir()):
         number = file.name.removeprefix(f"{path.name}.").removesuffix(".gz")

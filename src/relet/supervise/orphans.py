@@ -70,7 +70,10 @@ class Orphan(NamedTuple):
     needs_sigterm: bool
     """True if the process must be sent SIGTERM, because it does not notice the supervisor's exit by itself."""
     mark: str
-    """The value of `RELET_RUN`, by which the process's descendants are found and killed. Empty leaves them running."""
+    """The value of the environment variable `RELET_RUN`, which the process's descendants inherit.
+
+    It is used to find those descendants and kill them too. If it is empty, they are left running.
+    """
     workers: tuple[tuple[int, str], ...] = ()
     """The PID and the start time of each worker inside the command. They may outlive their launcher."""
 

@@ -496,7 +496,10 @@ class ProcessState(msgspec.Struct):
 
     @property
     def hangs_at(self) -> int | None:
-        """When the process counts as hung unless it reports, or None if it is not checked, as while it starts."""
+        """The time by which the process must send its next status report, or it counts as hung.
+
+        None if the process is not checked for hangs, for example because it is still starting.
+        """
         bound = self.program.bounds.hang_us
         is_exempt = not self.program.reports or self.ready_at is None or self.stop_stage
         return None if is_exempt or not bound else self.reported_at + bound
@@ -619,7 +622,10 @@ class RestartAt(NamedTuple):
 
 
 class GaveUp(NamedTuple):
-    """The decision to mark a process that keeps exiting as errored. It is retried at `until`, unless that is None."""
+    """The decision to stop restarting a process that keeps exiting, and to mark it as errored.
+
+    The supervisor starts it again at the time `until`. If `until` is None, only an operator can restart it.
+    """
 
     until: int | None
     reason: str

@@ -70,7 +70,11 @@ class Supervisor:
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()
         self._wakeup_reader, self._wakeup_writer = socket.socketpair()
         self._signals: dict[int, None] = {}
-        """The signals that are not handled yet. The wake-up socket would lose some when its buffer is full."""
+        """The signals that have arrived but are not handled yet.
+
+        They are recorded here instead of being read from the wake-up socket, which loses signals when its buffer is
+        full.
+        """
         self._shutdown_requests = 0
         """The number of shutdown requests so far. Each one makes the shutdown more forceful."""
         self._shutdown_requested_at = -SIGNAL_DEBOUNCE_US

@@ -301,7 +301,10 @@ def _is_code(value: object) -> bool:
 
 
 def _with_templates(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Prefix the fields of the options' templates, because the task receives all job arguments in `data`."""
+    """Rewrite the templates in task options, so that `order:{order_id}` becomes `order:{data.order_id}`.
+
+    This is needed because a class-based worker's task receives all job arguments in one parameter, `data`.
+    """
     rewritten = dict(options)
     for name in ("unique", "fair_by"):
         if isinstance(rewritten.get(name), str):

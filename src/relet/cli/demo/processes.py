@@ -374,7 +374,10 @@ class Display:
             self.report(event, message, **facts)
 
     def progress(self, done: int, total: int, workers: Mapping[str, str], **counts: int) -> None:
-        """Redraw the live screen, or else print a line at most every two seconds."""
+        """Report progress.
+
+        The live screen is redrawn on every call, whereas a line is printed at most every two seconds.
+        """
         now = self.clock.steady()
         if self.live:
             self._draw(done, total, workers, counts)

@@ -86,7 +86,10 @@ class Tools:
             if requested.may(operation.name, operation.role) and visitor.may(operation.name, operation.role)
         ]
         self.by_name = {operation.name.replace(".", "_").replace("-", "_"): operation for operation in offered}
-        """The operations by tool name, which has "_" for "." and "-" so that all model providers accept it."""
+        """The queries and actions that are offered, by tool name.
+
+        Tool names have "_" instead of "." and "-", so that all model providers accept them.
+        """
         if not offered:
             raise UsageError(
                 "The MCP server has no tools to offer, because the API token in RELET_TOKEN does not permit any of the "

@@ -133,7 +133,10 @@ def _behind_link(service: Service, link: ReleaseLink, state_folder: Path) -> Ser
 
 
 def _print_install_advice(user: str, name: str, out: Output) -> None:
-    """Print how to install the unit on stderr, because stdout holds the unit and may be redirected to a file."""
+    """Print how to install the systemd unit.
+
+    Use stderr, because stdout holds the unit and may be redirected to a file.
+    """
     manager, file = ("systemctl", "/etc/systemd/system") if user else ("systemctl --user", "~/.config/systemd/user")
     out.info(f"Write it to {file}/{name}.service, then: {manager} daemon-reload && {manager} enable --now {name}")
     if not user:

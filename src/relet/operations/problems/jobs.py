@@ -1,4 +1,7 @@
-"""Detect jobs that are stuck for a reason other than their queue: their flow, another job, a limit or old code."""
+"""Detect jobs that are stuck for a reason other than their queue.
+
+Such a job may be a flow that cannot continue, or may wait for another job, for a limit or for newer code.
+"""
 
 from __future__ import annotations
 

@@ -26,7 +26,10 @@ from relet.store.port.problems import FailedJob, RunningJob
 from relet.store.port.rows import ScheduleRow
 
 OVERDUE_US = MINUTE
-"""How late a schedule must be to count as overdue. Workers check each second, so this means that none is checking."""
+"""How late a schedule must be before it is reported as overdue.
+
+Every worker checks for due schedules each second, so a delay this long means that no worker is checking.
+"""
 LONG_WAIT_US = DAY
 """How long a due schedule may wait for the schedules that it depends on before this is reported as a problem."""
 

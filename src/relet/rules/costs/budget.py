@@ -48,7 +48,10 @@ class BudgetRule(msgspec.Struct, frozen=True, omit_defaults=True):
     closes: tuple[str, ...] = ()
     """The queues that are paused, or that refuse new jobs, when the budget is exhausted."""
     limit: str = ""
-    """The `Limit` to pause when the budget is exhausted. A per-tenant budget pauses it only for that tenant."""
+    """The name of the `Limit` to pause when the budget is exhausted.
+
+    A per-tenant budget pauses it only for the tenant that has used up its budget.
+    """
     warn: str = "0.8"
     on_exceeded: Action = "pause"
 

@@ -76,7 +76,10 @@ def amount_of(kind: str, amount: object) -> str:
 
 
 def total_of(amount: str) -> int | None:
-    """Convert an amount such as "0.25" to a total. Return None if it is not a number from 0 to `MAX_AMOUNT`."""
+    """Convert a cost such as "0.25" to an integer in units of 10^-12, the form in which totals are stored.
+
+    Return None if `amount` is not a number from 0 to `MAX_AMOUNT`.
+    """
     try:
         number = Decimal(amount)
     except InvalidOperation:

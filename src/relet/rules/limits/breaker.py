@@ -192,7 +192,10 @@ class Bucket(NamedTuple):
     passed: int
     failed: int
     streak: int
-    """The failures in this bucket that no success has followed. Their sum over all buckets is the failures in a row."""
+    """The number of failures in this time bucket that no success has followed yet.
+
+    The sum over all buckets is the number of failures in a row within the breaker's time window.
+    """
 
 
 class BreakerFacts(NamedTuple):
@@ -229,7 +232,9 @@ class BreakerFacts(NamedTuple):
 def record_outcomes(
     rule: BreakerRule, before: BreakerFacts, outcomes: Iterable[int], now: int, error: str = ""
 ) -> BreakerFacts:
-    """Count successes and failures, and return the new status. In `outcomes`, 3 is three successes and -2 two failures.
+    """Count a sequence of successes and failures, and return the breaker's new status.
+
+    Each number in `outcomes` stands for several runs in a row: 3 means three successes, and -2 means two failures.
 
     A breaker that is open or half-open ignores these outcomes, because the runs began before it opened.
     """

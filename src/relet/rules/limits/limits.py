@@ -452,7 +452,10 @@ def level_starts(overtaking_rank: int, last_rank: int, now: int) -> list[int]:
 
 
 def in_lock_order(gates: Iterable[LimitRequest]) -> tuple[LimitRequest, ...]:
-    """Sort a job's limits into locking order, by name and then by key. Of duplicates, the largest is kept."""
+    """Sort a job's limits into locking order, by name and then by key.
+
+    Duplicates are merged, and the larger number of units wins.
+    """
     weights: dict[GateKey, int] = {}
     for name, key, units in gates:
         weights[name, key] = max(units, weights.get((name, key), 0))
@@ -520,7 +523,11 @@ class KeyedLimit(msgspec.Struct):
             self.head = candidate
 
     def finish_round(self) -> None:
-        """After a batch of jobs has been checked, update `head`, and set `more` if the limit has room for that job."""
+        """Decide whether more of the jobs that wait for this limit can start, after a batch of them has been checked.
+
+        This sets `self.head` to the first job that is still waiting. If the limit has room for that job, it also sets
+        `self.more`, which tells the caller to check the next batch at once.
+        """
         if self.behind is not None and (self.head is None or self.behind.order < self.head.order):
             self.head = self.behind
         if self.head is not None and self.fits(self.head.units_at(self.key)):
@@ -560,7 +567,10 @@ class KeyedLimit(msgspec.Struct):
 
 
 def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
-    """Put a resuming flow ahead of the jobs that wait for a rate, from which it is exempt. Other jobs are unchanged."""
+    """Let a flow that resumes after a wait go ahead of the jobs that wait for a rate limit.
+
+    Such a flow is exempt from rate limits, so those jobs must not hold it up. Any other job is returned unchanged.
+    """
     keys = ((name, key) for name, key, _ in candidate.asked)
     if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):
         return candidate
@@ -568,12 +578,18 @@ def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit])
 
 
 def weight(rate: Rate, units: int) -> int:
-    """Return the units that a job uses from a rate. They are capped at its allowance, or the job would wait forever."""
+    """Return how many units a job uses from a rate limit, which is at most the limit's allowance for one window.
+
+    Without this cap, a job that asks for more than the allowance would wait forever.
+    """
     return min(units, rate.units)
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """The result of checking jobs against their limits. The `passed` jobs may start, and the `deferred` are not due."""
+    """The result of checking jobs against their limits.
+
+    Jobs in `passed` may start. Jobs in `deferred` are not due yet.
+    """
 
     passed: list[Candidate]
     requeued: list[tuple[Candidate, GateKey]]

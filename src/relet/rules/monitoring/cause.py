@@ -20,7 +20,10 @@ LINE_CHARS = 300
 """The number of characters of an error's first line that are compared when failures are grouped by cause."""
 
 _SHORT_CHARS = 400
-"""A longer error is cut to its first line for use as a cache key. Cutting a shorter one costs more than it saves."""
+"""An error text longer than this is cut to its first line before it is used as a cache key for grouping failures.
+
+Shorter texts are used as they are, because cutting them would cost more time than it saves.
+"""
 
 UNREADABLE = "[encrypted]"
 """The text shown for an error that this process cannot decrypt. All such errors of a task are grouped together."""

@@ -79,7 +79,10 @@ class Uptime(NamedTuple):
     since_at: int
     """The time at which the period began, or at which outage monitoring began if that is later."""
     paused_us: int
-    """The time for which the queue was in a `planned` outage, which does not count as downtime."""
+    """The time for which the queue was in a planned pause, which does not count as downtime.
+
+    A pause is planned if the operator gave a reason or an end time.
+    """
 
     @property
     def part(self) -> float | None:

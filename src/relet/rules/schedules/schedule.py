@@ -89,7 +89,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     max_failures: int | None = None
     """The schedule is disabled once this many of its jobs in a row have failed permanently. None means never."""
     recovers: bool = False
-    """Whether the schedule gets trials after `max_failures` has disabled it. See `next_trial_at`."""
+    """Whether the schedule is retried automatically after `max_failures` has disabled it. See `next_trial_at`."""
     enabled: bool = True
     """The option `enabled`, or True if it was omitted. An operator may have decided otherwise."""
     is_enabled_given: bool | msgspec.UnsetType = msgspec.UNSET

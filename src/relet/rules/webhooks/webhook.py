@@ -253,7 +253,10 @@ def live_secrets(secrets: Sequence[Secret], now: int) -> tuple[Secret, ...]:
 
 
 def rotate_secrets(secrets: Sequence[Secret], new: str, now: int, keep_us: int) -> tuple[Secret, ...]:
-    """Put `new` before a webhook's secrets. The older ones expire within `keep_us`, so that the receiver can switch."""
+    """Return a webhook's signing secrets with `new` added as the first.
+
+    The older secrets are kept, but expire after at most `keep_us`, which gives the receiver time to switch.
+    """
     ends = now + keep_us
     kept = [Secret(old.text, ends if old.until is None else min(old.until, ends)) for old in live_secrets(secrets, now)]
     return (Secret(new), *(old for old in kept if old.text != new and keep_us > 0))

@@ -54,7 +54,11 @@ MAX_QUERY_PAUSE_US = 20 * SECOND
 """The limit of that wait. A query can seem to take minutes, if a job held the GIL or SQLite's write lock meanwhile."""
 
 FORGET_US = 300 * SECOND
-"""How long a queue that the worker has discovered may stay empty before it is dropped, until it is listed again."""
+"""How long a queue may stay without ready jobs before the worker stops polling it.
+
+This applies only to queues that the worker discovered in the store. Polling resumes when the store lists the queue as
+having jobs again.
+"""
 
 REFRESH_INTERVAL_US = 100 * MS
 """How often a worker with more than `MAX_LANES` lanes fetches the lanes that have ready jobs.

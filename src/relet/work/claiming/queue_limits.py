@@ -92,7 +92,11 @@ class WorkerLimits:
     def handle_claim_result(
         self, lanes: Sequence[Lane], limited: Sequence[LimitedQueue], claims: Sequence[Claim], now: int, wall_now: int
     ) -> Collection[str]:
-        """Learn from the reply to a claim. Return the queues in which a limit stopped it, which may have more jobs."""
+        """Update what the worker knows of the limited queues from the reply to a claim.
+
+        Return the queues in which a limit stopped the worker from claiming more. Those queues may still have ready
+        jobs.
+        """
         if not (limited or self._known):
             return ()
         names = {state.queue for state in limited}

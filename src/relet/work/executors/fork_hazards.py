@@ -32,7 +32,10 @@ from relet.work.executors.guard import children
 
 # ── Detecting hazards ─────────────────────────────────────────────────────────────────────────────────────────────────
 SEEDED_LIBRARIES = ("numpy.random", "torch")
-"""Libraries that are not reseeded after a fork, so that every job would get the same random numbers."""
+"""Libraries whose random number generators are not reseeded after a fork.
+
+If one is imported before forking, every job would get the same random numbers.
+"""
 HARMLESS_NATIVE_THREADS = ("jemalloc_bg_thd",)
 """The names of threads that a forked child does not miss. Importing pyarrow starts this one."""
 THREAD_EXIT_POLLS = 50

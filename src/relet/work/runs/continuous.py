@@ -61,7 +61,10 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
 
 
 def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
-    """Return the job's outcome if it was asked to stop or `value` is a `Verdict`, and otherwise None to go on."""
+    """Return None to run another pass, or the job's outcome to end the loop.
+
+    The loop ends if the job was asked to stop, or if the function returned a `Verdict` such as `Snooze`.
+    """
     if run.stop is not None:
         return run.outcome_if_stopped()
     if isinstance(value, Verdict):

@@ -41,7 +41,10 @@ DELAYED = "limit.delayed"
 """The event that a queue has hit its rate limit. It happens very often, so it is counted and not emitted."""
 
 MAX_SINGLE_LOOKUPS = 8
-"""Up to this many durations are added to a histogram one by one. For more, going through its buckets is faster."""
+"""The batch size up to which durations are added to a histogram one by one.
+
+For a larger batch, it is faster to go through the histogram's buckets and count the durations in each.
+"""
 
 
 class WorkerRunStats:

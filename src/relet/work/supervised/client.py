@@ -22,7 +22,10 @@ from relet.work.system.wakeup import Wake
 
 REPORT_US = SECOND
 FORCE_EXIT_DELAY_US = SECOND
-"""After the supervisor has died, a process is forced to exit this long after its grace. It requeues jobs meanwhile."""
+"""The extra time that a process gets to requeue its unfinished jobs after its shutdown grace period.
+
+This applies when the supervisor has died. After this time, the process is forced to exit.
+"""
 
 
 class Supervised(Protocol):

@@ -62,7 +62,10 @@ class DieWithParent:
 
     def __init__(self) -> None:
         self._pipe: tuple[int, int] | None = None
-        """A pipe to which nothing is written. Only this process holds the write end, so its exit closes the pipe."""
+        """The pipe through which forked children detect that this process has exited.
+
+        Nothing is written to it. Only this process holds the write end, so the pipe closes when this process exits.
+        """
 
     def prepare(self) -> None:
         """Create the pipe through which children notice that this process has exited. Call this before forking them."""

@@ -19,7 +19,10 @@ from relet.work.system.app_import import import_app_module
 from relet.work.system.child_hooks import AppSource, LoadedHooks, load_hooks, try_import
 
 IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
-"""True while a child imports its task's module. No worker may start then, or every child would start one."""
+"""True while a child process imports its task's module.
+
+Starting a worker is refused during that time, because every child process would otherwise start one.
+"""
 
 
 def refuse_while_importing() -> None:
