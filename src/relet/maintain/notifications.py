@@ -13,8 +13,7 @@ import msgspec
 from relet.formats.moment import time_text
 from relet.maintain.protocol import BATCH_PAUSE_US, MAX_BATCHES
 from relet.rules.costs.costs import decimal_of, money_text
-from relet.rules.limits.limits import QueueRule
-from relet.rules.webhooks.webhook import LIMIT, MAX_CONCURRENT_DELIVERIES
+from relet.rules.webhooks.webhook import DELIVERY_LIMITS
 from relet.runtime.clock import MS, SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.pending_work import PendingWork
@@ -46,7 +45,7 @@ class CreateWebhookDeliveries(msgspec.Struct):
     def _declare(self, store: Store) -> None:
         """Create the limit on concurrent deliveries, on the first call only. No delivery job can start without it."""
         if not self._declared:
-            store.declare_limits({LIMIT: QueueRule(MAX_CONCURRENT_DELIVERIES)}, "relet")
+            store.declare_limits(DELIVERY_LIMITS, "relet")
             self._declared = True
 
     def _create_deliveries(self, store: Store) -> bool:

@@ -13,13 +13,23 @@ import msgspec
 
 from relet.formats.duration import to_us
 from relet.formats.ids import as_uuid, id_or_none, id_text
+from relet.job.stored_texts import AUTOMATIC
 from relet.operations.decrypt_role import check_webhook_access
 from relet.operations.not_found import Missing
 from relet.operations.operation import Id, Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
-from relet.rules.webhooks.webhook import TEST, Format, checked_secret, checked_url, name_for, secret_of, webhook_of
+from relet.rules.webhooks.webhook import (
+    DELIVERY_LIMITS,
+    TEST,
+    Format,
+    checked_secret,
+    checked_url,
+    name_for,
+    secret_of,
+    webhook_of,
+)
 from relet.runtime.clock import Ids
 from relet.store.port.store import Store
 from relet.store.port.webhooks import WebhookRow
@@ -168,6 +178,8 @@ def test(call: Invocation, params: OneWebhook) -> Tested:
     delivery_id = call.app.ids.job()
     if not call.store.send_webhook(params.name, TEST, delivery_id):
         raise _not_found(call.store, params.name)
+    # A running worker declares this limit only when it sees an event, and the message cannot start without it.
+    call.store.declare_limits(DELIVERY_LIMITS, AUTOMATIC)
     call.audit.done = 1
     return Tested(params.name, id_text(delivery_id))
 

@@ -196,3 +196,17 @@ def test_no_event_is_lost_when_workers_are_killed(any_sandbox: Sandbox, receiver
     senders = insights.jobs(JobFilter(task=TASK, limit=200))
     assert len(senders) == len(jobs)
     assert {job.state for job in senders} <= {State.SUCCEEDED, State.RUNNING, State.READY, State.WAITING}
+
+
+@pytest.mark.slow
+def test_idle_worker_sends_a_test_message_that_is_the_first_message_of_its_store(
+    any_sandbox: Sandbox, receiver: Receiver
+) -> None:
+    any_sandbox.worker(**ALLOW_LOOPBACK)
+    tasks.add.enqueue(1, 2).result("30s")
+    listen(any_sandbox, receiver, "job.dead")
+
+    tasks.app.webhooks["w"].test()
+
+    (received,) = until(lambda: receiver.received)
+    assert verified(received)["type"] == "webhook.test"

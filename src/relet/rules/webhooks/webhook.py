@@ -28,6 +28,7 @@ from relet.formats.names import checked_name, queue_name, task_name
 from relet.formats.suggest import nearest
 from relet.formats.textsafe import shown
 from relet.job.settlement import Retry
+from relet.rules.limits.limits import QueueRule
 from relet.runtime.clock import DAY, HOUR, SECOND
 
 QUEUE = "webhooks"
@@ -91,8 +92,8 @@ GIVE_UP_US = 5 * DAY
 
 It is longer than the retry schedule, because circuit breakers, limits and `Retry-After` headers add delays.
 """
-MAX_CONCURRENT_DELIVERIES = 5
-"""The maximum number of concurrent deliveries to one receiver, across all workers."""
+DELIVERY_LIMITS = {LIMIT: QueueRule(5)}
+"""Limits the concurrent deliveries to one receiver, across all workers."""
 SHORTEST_WAIT_US = SECOND
 LONGEST_WAIT_US = HOUR
 """A delay that a receiver requests with Retry-After is clamped between `SHORTEST_WAIT_US` and `LONGEST_WAIT_US`."""

@@ -21,10 +21,8 @@ from relet.outbound.http_post import PostResult, WebhookPoster
 from relet.records.jobs import JobInfo
 from relet.records.record import to_output
 from relet.rules.limits.breaker import Breaker
-from relet.rules.limits.limits import QueueRule
 from relet.rules.webhooks.webhook import (
-    LIMIT,
-    MAX_CONCURRENT_DELIVERIES,
+    DELIVERY_LIMITS,
     QUEUE,
     RETRY,
     TASK,
@@ -68,7 +66,7 @@ class PreparedMessage(NamedTuple):
 def create_delivery_app(settings: Settings, clock: Clock, emit: Emitter) -> App:
     """Create the app whose only task delivers webhook messages."""
     app = App(settings=settings, clock=clock)
-    app._declared_limits[LIMIT] = QueueRule(MAX_CONCURRENT_DELIVERIES)
+    app._declared_limits.update(DELIVERY_LIMITS)
     deliveries = Deliveries(app, emit)
 
     @app.task(name=TASK, queue=QUEUE, retry=RETRY)
