@@ -179,7 +179,10 @@ class RecoveredWorker(Record, frozen=True):
 
 
 class BurstSummary(Record, frozen=True):
-    """The final report of `relet worker --burst`, which exits when no job is due: the jobs run and the jobs left."""
+    """The final report of `relet worker --burst`, which exits when no job is due.
+
+    It counts the jobs that were run and the jobs that are left.
+    """
 
     complete: bool
     """False if a signal or a command stopped the worker before it had run everything that was due."""

@@ -273,7 +273,10 @@ def _placeholder(ctx: Context, data: dict[str, Any]) -> Any:  # noqa: ARG001  on
 
 
 _PROCESS_ONLY_OPTIONS = ("executor", "memory", "cpu")
-"""The task options that need a child process, which could not recreate the worker instance that runs the job."""
+"""The task options that need a child process. A class-based worker cannot use them.
+
+A child process cannot recreate the worker instance that runs the job.
+"""
 
 
 def _options_of(app: App, worker_class: type) -> TaskOptions:
