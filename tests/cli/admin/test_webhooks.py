@@ -69,7 +69,7 @@ def test_redeliver_command_resends_a_failed_webhook_delivery_but_refuses_a_pendi
     shop.store.cancel(bytes.fromhex(sent["sender_id"].replace("-", "")), "", "ann", 0)
     (again,) = cli("webhooks", "redeliver", sent["id"], "--json").json["deliveries"]
     assert (again["id"], again["state"], again["sender_id"] == sent["sender_id"]) == (sent["id"], "pending", False)
-    (job,) = cli("jobs", "ls", "--queue", QUEUE, "--state", "waiting", "--json").json["jobs"]
+    (job,) = cli("jobs", "ls", "--queue", QUEUE, "--state", "ready", "--json").json["jobs"]
     assert job["task"] == TASK
     assert cli("webhooks", "redeliver", "01a2130b-496a-7000-9324-3c5482b8d1b3").status == 3
 
