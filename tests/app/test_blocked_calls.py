@@ -12,10 +12,11 @@ import pytest
 from relet import App
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
 from relet.job.job import NewJob, Options
-from relet.runtime.clock import MS, SECOND, pause
+from relet.runtime.clock import pause
 from relet.store.connections import commit_queue, lender
 from relet.store.shared import PendingEnqueue
 from tests.support.proxy import FRONTEND, PostgresProxy
+from tests.support.units import MS, SECOND
 
 MANY = 12
 """More calls than there are connections, or threads for coroutines."""

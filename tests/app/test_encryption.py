@@ -13,15 +13,16 @@ from starlette.testclient import TestClient
 
 from relet import App, Breaker, Context, Flow, Limit
 from relet.cli import main
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import PayloadError, Refused, SettingsError, UsageError
 from relet.operations import bulk_actions
-from relet.operations.visitor import Role, Visitor
 from relet.settings import Settings
 from relet.store.db.cipher import Keyring
 from relet.web.decryption import DecryptionGuard
 from relet.web.site import make_site
+from relet.web.visitor import Role, Visitor
 from tests.support.receiver import Receiver, status
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 OLD, NEW = "o" * 43, "n" * 43

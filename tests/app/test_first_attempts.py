@@ -12,8 +12,8 @@ import pytest
 from relet import App, Context, Flow, Reject, RetryLater, chain
 from relet.errors import DefinitionError, ResultTimeout, UsageError
 from relet.formats.moment import from_at
-from relet.runtime.clock import HOUR
 from relet.testing import relet_test
+from tests.support.units import HOUR
 
 
 @dataclass

@@ -7,7 +7,7 @@ from importlib import import_module
 import pytest
 
 import relet
-from relet.records.schedules import FiringInfo
+from relet.records import FiringInfo
 
 
 @pytest.mark.parametrize(

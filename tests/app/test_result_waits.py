@@ -7,7 +7,7 @@ import pytest
 
 from relet import App, Reject
 from relet.errors import JobFailed, UsageError
-from relet.runtime.clock import HOUR
+from tests.support.units import HOUR
 from tests.support.waiting import until
 
 

@@ -11,8 +11,7 @@ import msgspec
 import pytest
 
 from relet import App, AsyncFlow, Flow, Job, chain
-from relet.testing import relet_test
-from relet.testing.harness import Harness
+from relet.testing import Harness, relet_test
 from tests.support.waiting import until
 
 

@@ -18,8 +18,7 @@ from sqlalchemy import Engine, event, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
-from relet import App
-from relet.app.handles import Job
+from relet import App, Job
 from relet.errors import JobFailed
 from relet.testing import relet_test
 from relet.work.cleanup.sqlalchemy import SessionTracker

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 from relet import App, Flow, State, Task, chain
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import DefinitionError, UniqueConflict, UsageError
 from relet.testing import Harness, relet_test
 from tests.store.beds import BEGINNING
 from tests.store.helpers import Worker
+from tests.support.units import SECOND
 
 
 @pytest.fixture

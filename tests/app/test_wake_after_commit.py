@@ -17,7 +17,6 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from relet import App
-from relet.clock import SECOND
 from relet.job.outcome import Ended
 from relet.store.postgres.open import open_postgres
 from tests.app.test_django import project, use_database  # noqa: F401  `project` is a fixture.
@@ -26,6 +25,7 @@ from tests.app.test_transactions_postgres import driver_url
 from tests.store.helpers import Worker
 from tests.store.postgres.test_notifier import Sleeper, not_woken
 from tests.support.proxy import FRONTEND, PostgresProxy
+from tests.support.units import SECOND
 
 
 class Shop:

@@ -6,8 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from relet import App, Context, Task
-from relet.app.tasks.task import Call
+from relet import App, Call, Context, Task
 from relet.errors import JobFailed, UsageError
 from tests.app.work import work_off
 

@@ -7,12 +7,12 @@ import pytest
 from examples.mariadb import mariadb_server, new_database
 from relet import App
 from relet.app.tasks import atomic
-from relet.clock import SECOND
 from relet.store.external_tx import run_session
 from relet.testing import relet_test
 from tests.atomic.orms import ORMS
 from tests.support.programs import require_program
 from tests.support.sqlite import put_database
+from tests.support.units import SECOND
 
 
 @pytest.fixture(scope="session")

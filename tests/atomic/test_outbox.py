@@ -11,16 +11,17 @@ import psycopg
 import pytest
 
 from relet import App, Flow
+from relet.clock import ManualClock
 from relet.errors import Contended, NotFound, ResultTimeout, SettingsError, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.maintain.outbox import KEEP_RECEIPTS_US, PAGE, RESCAN_US, OutboxRelay
-from relet.runtime.clock import HOUR, MINUTE, SECOND, ManualClock
 from relet.settings import Settings
 from relet.store.port.flows import NewEvent
 from relet.store.port.inbox import OutboxEntry
 from relet.store.postgres.open import migrate_postgres
 from relet.work.burst import Burst
 from tests.atomic.orms import ORMS, SqlalchemyShop
+from tests.support.units import HOUR, MINUTE, SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 
 

@@ -9,12 +9,12 @@ import pytest
 from sqlalchemy import make_url, text
 
 from relet import Context, Flow, Retry
-from relet.clock import SECOND
 from relet.contrib.sqlalchemy.engines import sql_on
 from relet.store.external_tx.receipts import Receipt, ReceiptHeld, end_own_transaction, take_receipt
 from relet.store.port.run_locks import RunMark
 from relet.testing import relet_test
 from tests.atomic.orms import DjangoShop, SqlalchemyShop
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow

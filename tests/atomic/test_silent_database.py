@@ -6,12 +6,12 @@ from contextlib import ExitStack, closing, contextmanager
 import psycopg
 import pytest
 
-from relet.clock import SECOND
 from relet.store.external_tx import outbox
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.work import relay_thread
 from tests.atomic.orms import SqlalchemyShop
 from tests.support.proxy import PostgresProxy
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow

@@ -8,12 +8,12 @@ from django.db import connection
 from sqlalchemy import event, make_url
 
 from relet import Context, Retry
-from relet.clock import SECOND
 from relet.contrib.django.atomic import database as django_database
 from relet.contrib.sqlalchemy import engines
 from relet.work import relay_thread
 from tests.atomic.orms import AsyncShop, DjangoShop, ScopedShop, SqlalchemyShop
 from tests.support.proxy import PostgresProxy
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow

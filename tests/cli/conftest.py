@@ -10,17 +10,18 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from relet import State
 from relet.cli import main
-from relet.clock import SECOND, Ids
+from relet.clock import Ids
 from relet.job.job import After, Claim, NewBatch, NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
-from relet.job.state import State
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobProgress, JobUpdates, Lane, SessionInfo
 from tests.support.sqlite import put_database
 from tests.support.time_limits import generous_time_limits
+from tests.support.units import SECOND
 
 __all__ = ["generous_time_limits"]
 

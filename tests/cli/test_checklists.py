@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import DAY, HOUR, ManualClock
+from relet.clock import ManualClock
 from relet.operations.doctor.checklists import (
     CHECKLISTS,
     check_backups,
@@ -35,6 +35,7 @@ from tests.cli.admin.test_doctor import doctor_input, levels
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
 from tests.store.helpers import Worker, put_new
+from tests.support.units import DAY, HOUR
 
 
 def count(shop: SampleStore, queue: str = "default", **came: int) -> None:

@@ -12,8 +12,8 @@ from typing import Any
 import apsw
 import pytest
 
-from relet.clock import HOUR, MS, SECOND
 from tests.cli.conftest import Cli, CommandResult, SampleStore, text
+from tests.support.units import HOUR, MS, SECOND
 from tests.support.waiting import until
 
 CONFIRMING_COMMANDS = {

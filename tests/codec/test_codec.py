@@ -22,9 +22,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from relet import Snooze
 from relet.codec.payload import MAX_INT, MIN_INT
 from relet.codec.task_codec import Codec
-from relet.job.outcome import Snooze
 
 
 class Context: ...

@@ -13,8 +13,8 @@ from uuid import UUID
 from relet import State
 from relet.clock import ManualClock
 from relet.records import JobInfo
-from relet.runtime.clock import SECOND
 from tests.combinations.calls import Spec, nested_in, unique_key_of
+from tests.support.units import SECOND
 
 
 class Violation(AssertionError):

@@ -14,8 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet import Job, State
-from relet.app.tasks.task import Call
+from relet import Call, Job, State
 from relet.errors import NotFound, Refused, UsageError
 from relet.formats.moment import from_at
 from relet.job.outcome import Ended
@@ -24,12 +23,12 @@ from relet.operations import rerun
 from relet.operations.jobs import cancel_many
 from relet.operations.python import run_and_collect
 from relet.records import JobInfo
-from relet.runtime.clock import MS, SECOND
 from tests.combinations import checks, repeats
 from tests.combinations.calls import ONCE, Spec, options_of, unique_key_of
 from tests.combinations.model import KnownJob, Model, Violation
 from tests.combinations.tasks import BREAKER, EVENT, Tasks
 from tests.combinations.worker import OpenRun, SteppedHarness
+from tests.support.units import MS, SECOND
 
 P = ParamSpec("P")
 

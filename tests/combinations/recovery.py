@@ -4,10 +4,10 @@ import re
 from uuid import UUID
 
 from relet import State
-from relet.runtime.clock import MINUTE
 from tests.combinations.calls import CUSTOMERS, FLOWS, QUEUES
 from tests.combinations.model import KnownJob, Violation
 from tests.combinations.player import Player
+from tests.support.units import MINUTE
 
 PATIENCE_US = 10 * MINUTE
 """No step makes a job wait as long as this."""

@@ -3,12 +3,11 @@
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from relet import App, Breaker, Context, Flow, Limit, Reject, Retry, Snooze
-from relet.app.tasks.task import Call
+from relet import App, Breaker, Call, Context, Flow, Limit, Reject, Retry, Snooze
 from relet.errors import NotFound
-from relet.runtime.clock import SECOND
 from tests.combinations.calls import Spec, options_of
 from tests.combinations.model import Model
+from tests.support.units import SECOND
 
 SLOTS = Limit("slots", concurrency=1, per="{customer}")
 RATE = Limit("rate", rate="2/10s")

@@ -11,11 +11,11 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.maintain.protocol import BATCH
 from relet.records import JobInfo
-from relet.runtime.clock import DAY, Rng
+from relet.runtime.clock import Rng
 from relet.store.port.page import FIRST_ID
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.values import Backlog, JobUpdates
-from relet.testing.harness import Harness
+from relet.testing import Harness
 from relet.testing.manual_worker import ManualWorker
 from relet.work.claiming.breakers import BLOCKED_BY_BREAKER
 from relet.work.registry import start_limits_of
@@ -23,6 +23,7 @@ from relet.work.runs.context_backend import RunStop
 from relet.work.runs.run import Run
 from tests.combinations.model import Violation
 from tests.store.beds import Bed
+from tests.support.units import DAY
 
 
 class OpenRun(NamedTuple):

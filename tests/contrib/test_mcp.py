@@ -14,7 +14,7 @@ from relet import App
 from relet.errors import Refused, UsageError
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import make_token
-from relet.operations.visitor import Role
+from relet.web.visitor import Role
 from tests.app.work import work_off
 from tests.web.conftest import make_app
 

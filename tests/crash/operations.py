@@ -9,10 +9,11 @@ from typing import Any
 
 import psycopg
 
+from relet import Retry
 from relet.errors import StoreUnavailable
 from relet.job.job import Claim, NewJob, Options
 from relet.job.outcome import Ended
-from relet.job.settlement import Policy, Retry, SettleAnswer
+from relet.job.settlement import Policy, SettleAnswer
 from relet.rules.limits.limits import BLOCK
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine, SessionStats

@@ -5,7 +5,7 @@ A lost server costs the job no attempt, but a mistake of the task does.
 
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.crash import tasks
 from tests.crash.harness import Harness
 

@@ -13,8 +13,8 @@ from typing import Any
 import apsw
 import pytest
 
+from relet import State
 from relet.errors import StoreFull, StoreUnavailable
-from relet.job.state import State
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from tests.crash import tasks

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.freezing import freeze_process

@@ -13,9 +13,9 @@ import apsw
 import psycopg
 import pytest
 
+from relet import State
 from relet.cli import main
 from relet.errors import PayloadError, UsageError
-from relet.job.state import State
 from relet.store.port.rows import DeadFilter
 from tests.crash import tasks
 from tests.crash.harness import Harness

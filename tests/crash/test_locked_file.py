@@ -5,8 +5,8 @@ from contextlib import closing
 import apsw
 import pytest
 
+from relet import State
 from relet.app.tasks.task import AnyTask
-from relet.job.state import State
 from relet.operations.problems.find import find_problems
 from relet.operations.problems.snapshot import read_snapshot
 from tests.crash import tasks

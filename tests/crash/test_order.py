@@ -2,7 +2,7 @@
 
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.waiting import until

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.waiting import until

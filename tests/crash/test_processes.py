@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from relet.job.state import State
+from relet import State
 from relet.store.port.rows import DeadFilter
 from tests.crash import tasks
 from tests.crash.harness import Harness, Process

@@ -19,9 +19,9 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
+from relet import State
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.job.job import NewJob
-from relet.job.state import State
 from relet.store.connections import commit_queue
 from relet.store.open import open_store
 from relet.store.port.store import Store

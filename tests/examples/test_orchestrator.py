@@ -14,7 +14,7 @@ from examples.orchestrator.ledger import Run
 from examples.orchestrator.packages import Package, installed
 from examples.orchestrator.report import Report, build_report, page
 from examples.orchestrator.verify import overlapping_runs, premature_firings
-from relet.app.admin.routines import FiringInfo
+from relet.records import FiringInfo
 
 ROOT = Path(__file__).parents[2]
 START = datetime(2026, 1, 1, tzinfo=UTC)

@@ -8,9 +8,9 @@ from uuid import UUID
 from relet import App
 from relet.operations import jobs, queues
 from relet.operations.python import run_and_collect, run_operation
-from relet.runtime.clock import SECOND
 from tests.explorer.history import PENDING, UNFINISHED
 from tests.explorer.tasks import RATE
+from tests.support.units import SECOND
 
 SCHEDULE = "schedule"
 _DEAD = ("dead",)

@@ -7,8 +7,8 @@ from uuid import UUID
 
 import psycopg
 
+from relet.clock import ManualClock
 from relet.maintain.outbox import KEEP_RECEIPTS_US, OutboxRelay
-from relet.runtime.clock import ManualClock
 from tests.explorer.actions import ACTIONS, SCHEDULE
 from tests.explorer.checks.states import check_purge
 from tests.explorer.history import Batch, Message, QueuePause, Write

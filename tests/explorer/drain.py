@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from relet.errors import Refused
-from relet.runtime.clock import MS
 from tests.explorer.checks.states import check_admission
 from tests.explorer.client import Client
 from tests.explorer.history import UNFINISHED, Job
@@ -13,6 +12,7 @@ from tests.explorer.maintenance import FREQUENT, SWEEPS
 from tests.explorer.program import Emit, Maintain, Relay, Work
 from tests.explorer.tasks import EVENT
 from tests.explorer.worker import Worker
+from tests.support.units import MS
 
 MAX_ROUNDS = 300
 MAX_POLLS = 5

@@ -7,13 +7,13 @@ scheduling (Burckhardt and others, 2010), with the due position as the priority.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
-from relet.runtime.clock import MS
 from tests.explorer.execution import APPLICATION, Execution
 from tests.explorer.pauses import RandomPauses
 from tests.explorer.process import Process
 from tests.explorer.program import Operation, Pause
 from tests.explorer.report import Report
 from tests.explorer.server import Server
+from tests.support.units import MS
 
 
 class Scheduler:

@@ -9,12 +9,13 @@ from uuid import UUID
 import psycopg
 from sqlalchemy import Column, Engine, MetaData, Table, Text, Uuid, create_engine
 
+from relet.clock import ManualClock
 from relet.contrib.sqlalchemy import add_tables
-from relet.runtime.clock import DAY, MINUTE, ManualClock
 from relet.store.postgres.open import migrate_postgres
 from relet.store.postgres.wire import Prepared, Wire
 from tests.support.postgres import Databases
 from tests.support.sqlite import BEGINNING
+from tests.support.units import DAY, MINUTE
 
 START_AT = BEGINNING // DAY * DAY + 61 * MINUTE
 """The time at which every program starts. It is far from midnight, and no schedule is due."""

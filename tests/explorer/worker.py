@@ -10,7 +10,6 @@ from uuid import UUID
 
 from relet.job.job import Claim
 from relet.job.outcome import Ended, Outcome
-from relet.runtime.clock import DAY
 from relet.store.port.run_locks import RunMark
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import ClaimRequest, Lane
@@ -23,6 +22,7 @@ from tests.explorer.history import History, Start
 from tests.explorer.process import Process
 from tests.explorer.program import Operation, Work
 from tests.explorer.server import Server
+from tests.support.units import DAY
 
 LANES = (Lane("default", -2), Lane("default", -1))
 

@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 
 from relet import App, Cancel, Flow
-from relet.clock import DAY
 from relet.testing import relet_test
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.docs.pages import ROOT
 from tests.move.office import run_sql
 from tests.support.postgres import find_binaries
 from tests.support.receiver import Receiver
+from tests.support.units import DAY
 
 GUIDE = (ROOT / "docs/how-to/backups.md").read_text()
 CONFIRMED = ("jobs snooze", "jobs cancel", "detach")

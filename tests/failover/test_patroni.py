@@ -14,13 +14,14 @@ import psycopg
 import pytest
 
 from relet import App
-from relet.clock import SECOND, SystemClock
+from relet.clock import SystemClock
 from relet.operations.cluster import health_at
 from relet.operations.doctor.examine import check_store
 from relet.records.cluster import ClusterHealth
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.failover.patroni import TIMEOUT_SECONDS, Machine, Patroni, http_request, three_servers
 from tests.failover.traffic import LEASE_SECONDS, traffic
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 

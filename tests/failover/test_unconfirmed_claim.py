@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from relet.job.state import State
+from relet import State
 from relet.store.postgres.open import migrate_postgres
 from tests.crash import tasks
 from tests.crash.harness import Harness

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.errors import UsageError
 from relet.formats.duration import to_us
 from relet.formats.moment import parse_time, time_text, with_time_zone
@@ -16,6 +15,7 @@ from relet.rules.limits.limits import format_rates, parse_rates
 from relet.rules.monitoring.search import format_search, parse_search
 from relet.rules.why.words import format_time
 from relet.web import filters
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 NOW = to_epoch_us("2030-01-02T12:00:00Z")
 """A Wednesday, at 13:00 in Oslo."""

@@ -4,7 +4,6 @@ from functools import partial
 
 import pytest
 
-from relet.clock import SECOND
 from relet.formats import cron
 from relet.formats.duration import MAX_US, format_us, to_us
 from relet.formats.moment import ends_at, span_or_at, time_text
@@ -17,6 +16,7 @@ from relet.rules.webhooks.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
 from relet.settings import kinds
 from tests.fuzz.mutations import fuzz
 from tests.support.stored_rules import stored_and_read
+from tests.support.units import SECOND
 
 NOW = 1_800_000_000 * SECOND
 DURATIONS = ("30", "0.25", "250ms", "1h30m", "2d 4h", "1.5w", "5min10s7us")

@@ -13,11 +13,12 @@ from contextlib import suppress
 
 import pytest
 
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.logs import get_logger
 from relet.logs.events import BURST, FULL_TRACEBACK_EVERY_US, MESSAGES, EventLogger
 from relet.logs.output import set_up
 from relet.runtime.events import Emitter, silent, tee
+from tests.support.units import SECOND
 
 FAILURE = {
     "job": "0192",

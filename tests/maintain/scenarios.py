@@ -7,7 +7,7 @@ import msgspec
 
 from relet import App
 from relet.app.inbox import InboxJobs
-from relet.clock import DAY, HOUR, SECOND, SystemClock
+from relet.clock import SystemClock
 from relet.formats.ids import id_text
 from relet.job.job import After, NewBatch, Options
 from relet.job.lateness import StartLimits
@@ -41,6 +41,7 @@ from relet.work.runs.stats import WorkerRunStats
 from tests.maintain.rig import DAMAGED, Rig
 from tests.store.contract.test_schedules import schedule
 from tests.store.helpers import IDS, LEASE_US, Worker, new, news, put, put_new
+from tests.support.units import DAY, HOUR, SECOND
 from tests.work.runs.test_stats import ended
 
 NAMES = ("a", "b", "c")

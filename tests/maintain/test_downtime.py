@@ -4,12 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
-from relet.clock import MINUTE, MS, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import Contended, StoreUnavailable
 from relet.maintain.downtime import REFUSED, DowntimeTracker
 from relet.runtime.events import silent
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.metrics import Downtime
+from tests.support.units import MINUTE, MS, SECOND
 
 
 class Process:

@@ -7,7 +7,6 @@ import pkgutil
 import pytest
 
 import relet.maintain
-from relet.clock import MINUTE
 from relet.maintain.admin import MarkRelease
 from relet.maintain.alerts import SendAlerts
 from relet.maintain.metrics import PublishCounts
@@ -19,6 +18,7 @@ from relet.maintain.standby import AcquireSeat
 from relet.work.loop_watch import ReportBlockedLoop
 from tests.maintain.rig import Rig
 from tests.maintain.scenarios import SCENARIOS, Scenario
+from tests.support.units import MINUTE
 
 WITHOUT_ITEMS = {
     PendingCheck: "It runs one statement that only reads.",

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from relet.clock import DAY, HOUR, MINUTE, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.job.job import Options
 from relet.job.outcome import Ended
 from relet.rules.limits.breaker import BreakerRule
@@ -16,6 +16,7 @@ from tests.maintain.test_quarantine import AlwaysItemByItem, Backlog
 from tests.store.contract.test_several_budgets import set_budget, spend, stopped_by
 from tests.store.contract.test_webhooks import listen, messages
 from tests.store.helpers import Worker, decide, new, news, put, put_new
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 T = TypeVar("T")
 

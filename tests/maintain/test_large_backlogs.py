@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Flow, Limit
-from relet.clock import DAY, HOUR, MINUTE, Ids
+from relet.clock import Ids
 from relet.maintain import admin, dependencies, flows, promote, prune, schedules
 from relet.maintain.protocol import BATCH_PAUSE_US, MaintenanceTask
 from relet.maintain.prune import Prune, PruneAccessRecords
@@ -15,6 +15,7 @@ from relet.testing import Harness
 from tests.maintain.rig import Rig
 from tests.operations.shop import charges, make_shop, states
 from tests.store.helpers import new, put, put_new
+from tests.support.units import DAY, HOUR, MINUTE
 from tests.work.flows.conftest import BedHarness
 
 pytestmark = pytest.mark.usefixtures("t")

@@ -3,7 +3,6 @@
 import pytest
 
 from relet import App
-from relet.clock import DAY, HOUR, MINUTE
 from relet.errors import NotFound, Refused
 from relet.maintain import admin, flows, notifications
 from relet.maintain.prune import Prune, PruneAccessRecords
@@ -12,6 +11,7 @@ from relet.runtime.clock import id_at
 from relet.store.port.values import SessionInfo
 from tests.maintain.rig import Rig
 from tests.store.helpers import IDS, Worker, put_new
+from tests.support.units import DAY, HOUR, MINUTE
 from tests.support.waiting import until
 
 WEEK = 7 * DAY

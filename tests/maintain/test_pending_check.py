@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from relet.clock import ManualClock
 from relet.maintain.flows import DeliverToFlows
 from relet.maintain.pending_check import (
     BUSY_US,
@@ -19,13 +20,14 @@ from relet.maintain.pending_check import (
 from relet.maintain.prune import Prune
 from relet.maintain.runner import MaintenanceRunner
 from relet.rules.monitoring.run_stats import COLUMNS
-from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
+from relet.runtime.clock import SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity
 from relet.store.open import open_store
 from relet.store.port.metrics import PendingStats
 from relet.store.port.pending_work import PendingWork
 from relet.work.claiming.timers import FIRST_POLL_US, FIRST_POLL_WITH_NOTIFIER_US, PollTimer
 from tests.store.helpers import Worker, put_new
+from tests.support.units import MS, SECOND
 
 
 def test_worker_checks_for_maintenance_work_less_often_when_idle_and_more_often_when_busy():

@@ -6,7 +6,7 @@ import pytest
 
 import relet.maintain.dependencies
 import relet.maintain.promote
-from relet.clock import HOUR, MINUTE, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreError, StoreFull, StoreUnavailable
 from relet.formats.ids import id_text
 from relet.job.job import After, Options
@@ -24,6 +24,7 @@ from tests.maintain.scenarios import begin_bulk_cancel, due_job, promote
 from tests.store.helpers import IDS, LEASE_US, Worker, new, news, put, put_new
 from tests.store.simulated_cluster import ClusterBed
 from tests.support.loops import repeat_while
+from tests.support.units import HOUR, MINUTE, SECOND
 
 BATCH = 8
 MANY = 3 * BATCH + 1

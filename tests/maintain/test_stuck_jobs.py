@@ -7,9 +7,9 @@ from relet.errors import JobCancelled, JobFailed
 from relet.job.job import Options
 from relet.job.lateness import LATE_BATCH, StartLimits
 from relet.maintain import late_jobs
-from relet.runtime.clock import DAY, SECOND
 from relet.testing import relet_test
 from tests.store.helpers import Worker, new, news, put
+from tests.support.units import DAY, SECOND
 
 GONE = ("host=gone",)
 EXPIRES = Options(expires_us=SECOND)

@@ -2,9 +2,9 @@
 
 from relet.errors import StoreUnavailable
 from relet.maintain.reclaim import Reclaim
-from relet.runtime.clock import HOUR, SECOND
 from relet.store.port.store import Store
 from tests.maintain.rig import Rig
+from tests.support.units import HOUR, SECOND
 from tests.support.waiting import WAIT_SECONDS
 
 

@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from relet import App
+from relet import App, State
+from relet.clock import ManualClock
 from relet.errors import Refused, StoreUnavailable
 from relet.formats.moment import from_at
 from relet.job.job import NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
-from relet.job.state import State
 from relet.maintain.max_backlog import EnforceMaxBacklog
 from relet.maintain.promote import Promote
 from relet.maintain.protocol import MaintenanceTask
@@ -20,13 +20,14 @@ from relet.maintain.reclaim import Reclaim, ReclaimLocal, StoreContact
 from relet.maintain.schedules import FireSchedules
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
-from relet.runtime.clock import MS, SECOND, Ids, ManualClock
+from relet.runtime.clock import Ids
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 from relet.work.maintenance import WorkerParts, maintenance_tasks
 from relet.work.worker import Worker
+from tests.support.units import MS, SECOND
 
 LEASE = 3 * SECOND
 HEARTBEAT = SECOND

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import HOUR
 from relet.errors import Refused
 from relet.store.move import copier, postgres
 from relet.store.move.leftovers import abandoned_stores
@@ -15,6 +14,7 @@ from tests.move.conftest import POSTGRES, NewStore, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
 from tests.store.beds import file_bed
 from tests.store.helpers import Worker, news, put, put_new
+from tests.support.units import HOUR
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])

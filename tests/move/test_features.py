@@ -7,13 +7,14 @@ import pytest
 
 from relet import App, Flow
 from relet.errors import JobFailed, NotFound, Refused, StoreError
-from relet.runtime.clock import DAY, MS, SystemClock
+from relet.runtime.clock import SystemClock
 from relet.store.move.copier import PAGE_BYTES, Progress
 from relet.store.move.protocol import open_move
 from relet.store.open import open_store
 from tests.cli.conftest import Cli
 from tests.move.conftest import NewStore, enqueue, move, move_until
 from tests.move.office import Office, dump, run_sql
+from tests.support.units import DAY, MS
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

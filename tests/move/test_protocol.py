@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 from relet import App
-from relet.clock import DAY
 from relet.errors import Refused, StoreError, StoreMoved, UsageError
 from relet.store.move.copier import Progress
 from relet.store.move.protocol import open_move
@@ -19,6 +18,7 @@ from relet.store.port.store import Store
 from tests.move.conftest import POSTGRES, NewStore, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
 from tests.store.helpers import Worker
+from tests.support.units import DAY
 from tests.support.waiting import until
 
 BEFORE_SWITCH = ("reserved", "closed", "copying", "verifying", "verified")

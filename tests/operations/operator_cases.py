@@ -7,13 +7,13 @@ from uuid import UUID
 from relet import App
 from relet.clock import Ids, SystemClock
 from relet.rules.retention import Retention
-from relet.runtime.clock import DAY
 from relet.store.port.values import SessionInfo
 from relet.testing.manual_worker import ManualWorker
 from tests.app.work import work_off
 from tests.operations.cases import OperationCase
 from tests.operations.dead_and_schedule_cases import END, START, bury, cause
 from tests.operations.job_cases import enqueued
+from tests.support.units import DAY
 
 
 def only_one(app: App) -> str:

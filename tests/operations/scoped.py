@@ -12,8 +12,8 @@ from relet.operations import bulk_actions
 from relet.operations.operation import Invocation, Operation
 from relet.operations.perform import check_permission, convert_input, perform
 from relet.operations.python import run_operation
-from relet.operations.visitor import Role, Visitor
 from relet.store.jobs.bulk import BulkReading
+from relet.web.visitor import Role, Visitor
 from tests.support.loops import repeat_while
 
 T = TypeVar("T")

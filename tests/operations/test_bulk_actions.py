@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relet import App, Context, RetryLater
-from relet.clock import HOUR, SECOND, ManualClock, SystemClock
+from relet.clock import ManualClock, SystemClock
 from relet.errors import Refused, UsageError
 from relet.job.job import NewJob
 from relet.maintain.admin import AdvanceBulk
@@ -16,6 +16,7 @@ from relet.operations.python import run_operation
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.support.loops import repeat_while
+from tests.support.units import HOUR, SECOND
 
 
 @pytest.fixture(autouse=True)

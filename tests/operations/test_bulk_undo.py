@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from relet import App, Flow
-from relet.clock import DAY
 from relet.errors import Refused
 from relet.job.outcome import Ended, Outcome
 from relet.operations import bulk_actions, bulk_changes, bulk_steps
@@ -19,6 +18,7 @@ from relet.testing.manual_worker import ManualWorker
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.support.loops import repeat_while
+from tests.support.units import DAY
 
 
 @pytest.fixture(autouse=True)

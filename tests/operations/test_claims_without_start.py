@@ -3,8 +3,8 @@
 import pytest
 
 from relet import App, Retry
-from relet.clock import HOUR
 from relet.testing import Harness
+from tests.support.units import HOUR
 
 
 @pytest.fixture

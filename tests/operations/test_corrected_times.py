@@ -5,7 +5,6 @@ from datetime import datetime
 import pytest
 
 from relet import App, Reject, Retry
-from relet.clock import HOUR, MINUTE
 from relet.formats.moment import to_at
 from relet.maintain.admin import TrackCauses
 from relet.rules.schedules.firing import ScheduleProgress, progress_after_zone_change
@@ -13,6 +12,7 @@ from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.units import HOUR, MINUTE
 from tests.work.flows.conftest import BedHarness
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.clock import HOUR, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import NotFound, UsageError
 from relet.job.job import After
 from relet.maintain.admin import TrackCauses
@@ -17,6 +17,7 @@ from relet.rules.limits.customer import field_values
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.store.helpers import put_new
+from tests.support.units import HOUR, SECOND
 from tests.support.waiting import until
 
 

@@ -11,8 +11,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict
 
 from relet import App, Job, Reject
-from relet.testing import relet_test
-from relet.testing.harness import Harness
+from relet.testing import Harness, relet_test
 
 NOON = datetime(2030, 1, 31, 12, tzinfo=ZoneInfo("Europe/Oslo"))
 

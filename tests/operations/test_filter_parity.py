@@ -14,9 +14,9 @@ from relet import App, Reject
 from relet.errors import UsageError
 from relet.formats.moment import time_text
 from relet.operations import bulk_actions
-from relet.operations.visitor import Role
 from relet.testing.harness import LEASE_US
 from relet.web.site import make_site
+from relet.web.visitor import Role
 from tests.cli.conftest import Cli, cli
 from tests.store.beds import Bed, file_bed
 from tests.support.sqlite import BEGINNING

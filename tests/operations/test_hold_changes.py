@@ -3,7 +3,6 @@
 import pytest
 
 from relet import App, Limit
-from relet.clock import DAY, HOUR, SECOND
 from relet.errors import NotFound
 from relet.maintain.admin import PruneAdminRecords
 from relet.rules.limits.customer import hold_name
@@ -13,6 +12,7 @@ from tests.operations.shop import charges, make_shop, states
 from tests.store.beds import Bed
 from tests.store.helpers import Worker
 from tests.store.overtaking import before_next_write
+from tests.support.units import DAY, HOUR, SECOND
 
 pytestmark = pytest.mark.usefixtures("t")
 

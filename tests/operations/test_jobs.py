@@ -18,8 +18,8 @@ from relet.errors import NotFound, Refused, UsageError
 from relet.operations import jobs
 from relet.operations.operation import Invocation
 from relet.operations.perform import convert_input, perform
-from relet.operations.visitor import Role, Visitor
 from relet.web.site import make_site
+from relet.web.visitor import Role, Visitor
 from tests.app.work import work_off
 
 

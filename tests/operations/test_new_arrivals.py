@@ -10,10 +10,10 @@ from relet.job.job import NewJob
 from relet.operations import dead, jobs, queues, reorder
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import convert_input, perform
-from relet.operations.visitor import Role, Visitor
-from relet.runtime.clock import SECOND
+from relet.web.visitor import Role, Visitor
 from tests.problems.conftest import bed, engine, postgres_bed, shop
 from tests.problems.incidents import Shop
+from tests.support.units import SECOND
 
 __all__ = ["bed", "engine", "postgres_bed", "shop"]
 

@@ -7,7 +7,6 @@ from uuid import UUID
 import pytest
 
 from relet import App, Flow
-from relet.clock import HOUR
 from relet.formats.moment import from_at
 from relet.job.job import NewJob
 from relet.operations import batches, dead, flows, jobs, lines, matching, webhooks
@@ -15,6 +14,7 @@ from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation
 from relet.testing import Harness
 from tests.operations.shop import charges, make_shop
+from tests.support.units import HOUR
 
 pytestmark = pytest.mark.usefixtures("t")
 

@@ -10,8 +10,8 @@ from relet.operations import bulk, dead
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import perform
 from relet.operations.python import run_operation
-from relet.operations.visitor import Role, Visitor
 from relet.testing import Harness
+from relet.web.visitor import Role, Visitor
 from tests.operations.shop import charges, make_shop, states
 from tests.work.flows.conftest import one_engine
 

@@ -9,20 +9,19 @@ from uuid import UUID
 import pytest
 from msgspec.structs import replace
 
-from relet import App, Flow
+from relet import App, Flow, State
 from relet.clock import ManualClock
 from relet.errors import UsageError
 from relet.job.job import NewJob
-from relet.job.state import State
 from relet.operations import bulk, dead, jobs, matching, stored_names
 from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import convert_input, perform
 from relet.operations.python import iterate_items, run_and_collect
-from relet.operations.visitor import Role, Visitor
 from relet.store.jobs.listing import JobReading
 from relet.store.port.rows import DeadFilter, JobFilter, JobRow
 from relet.testing.manual_worker import ManualWorker
+from relet.web.visitor import Role, Visitor
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop
 

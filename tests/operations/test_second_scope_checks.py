@@ -7,8 +7,8 @@ import pytest
 from relet import App
 from relet.operations import access, bulk_actions, customers
 from relet.operations.perform import Forbidden
-from relet.operations.visitor import Role, Visitor
 from relet.testing import Harness
+from relet.web.visitor import Role, Visitor
 from tests.operations.scoped import run_with_scopes
 from tests.operations.shop import charges, make_shop, states
 from tests.work.flows.conftest import one_engine

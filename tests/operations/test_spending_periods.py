@@ -5,11 +5,11 @@ from decimal import Decimal
 import pytest
 
 from relet import App
-from relet.clock import DAY
 from relet.operations import budgets, costs
 from relet.operations.python import run_operation
 from relet.testing import Harness
 from tests.operations.shop import make_shop
+from tests.support.units import DAY
 
 pytestmark = pytest.mark.usefixtures("t")
 

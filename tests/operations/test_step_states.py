@@ -7,7 +7,8 @@ import pytest
 from relet import App, Flow, Job
 from relet.operations import flows
 from relet.operations.python import run_operation
-from relet.records.flows import MAX_FAN_OUT_ROWS, StepInfo, collapse_fan_outs
+from relet.records import StepInfo
+from relet.records.flows import MAX_FAN_OUT_ROWS, collapse_fan_outs
 from relet.testing import Harness
 
 

@@ -2,10 +2,10 @@
 
 from functools import partial
 
-from relet.clock import MINUTE
 from relet.job.job import Claim
 from tests.problems.incidents import LINE, Repair, report_block
 from tests.problems.situations import ORDERED, BusyShop, Situation
+from tests.support.units import MINUTE
 
 
 def block(shop: BusyShop, blocker: Claim) -> Repair:

@@ -4,13 +4,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from relet.clock import HOUR, MINUTE, SECOND
 from relet.job.job import After, Options
 from relet.rules.retention import Retention
 from tests.problems.incidents import Repair, breaker_opens
 from tests.problems.ordinary_week import keep, schedule
 from tests.problems.situations import BANK, ORDERED, BusyShop, Situation
 from tests.problems.stated_waits import declare_queue
+from tests.support.units import HOUR, MINUTE, SECOND
 
 PROVIDER = Options(gates=(("provider", "", 1),))
 

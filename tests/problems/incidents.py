@@ -9,14 +9,13 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Flow, Reject
-from relet.clock import DAY, HOUR, MINUTE, SECOND, Ids, ManualClock
+from relet.clock import Ids, ManualClock
 from relet.formats.envelope import NEED
 from relet.job.job import NewJob, Options
 from relet.maintain.alert_round import AlertRound
 from relet.maintain.schedules import FireSchedules
 from relet.operations.problems.kinds import Kind
 from relet.operations.tokens import hash_of, make_token
-from relet.operations.visitor import Role
 from relet.records.status import ProblemInfo
 from relet.rules.limits.breaker import BreakerRule
 from relet.rules.monitoring.blocked_loop import BlockedLoop, Culprit
@@ -32,8 +31,10 @@ from relet.store.port.metrics import PendingStats
 from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait
 from relet.store.port.values import BreakerReport, SessionInfo, SessionStats
 from relet.testing.manual_worker import ManualWorker
+from relet.web.visitor import Role
 from tests.docs.pages import ROOT
 from tests.store.beds import Bed, SqliteBed
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 LEASE_US = 100 * DAY
 LINE = "shop.py, line 8, in work"

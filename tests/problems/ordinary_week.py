@@ -4,7 +4,6 @@ from functools import partial
 from typing import Any
 
 from relet import Context, Flow, Reject, Retry, RetryLater, Snooze
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.job import Options
 from relet.maintain.schedules import FireSchedules
 from relet.rules.monitoring.run_stats import COLUMNS
@@ -14,6 +13,7 @@ from relet.store.port.metrics import PendingStats
 from relet.store.port.problems import MAX_STUCK_JOBS
 from tests.problems.incidents import Repair
 from tests.problems.situations import BusyShop, Situation, job_hangs
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 EXPIRES = Options(expires_us=10 * SECOND)
 

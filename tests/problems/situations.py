@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from relet import Context, Flow, Retry, Snooze
-from relet.clock import HOUR, MINUTE, SECOND
 from relet.job.job import Claim, Options
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
@@ -14,6 +13,7 @@ from relet.store.port.values import ClaimRequest, JobProgress, JobUpdates, Lane
 from relet.testing.manual_worker import ManualWorker
 from tests.problems import incidents
 from tests.problems.incidents import LEASE_US, Repair, Shop
+from tests.support.units import HOUR, MINUTE, SECOND
 
 BANK = Options(gates=(("bank", "acme", 1),))
 ORDERED = Options(order="account:7")

@@ -3,13 +3,13 @@
 from functools import partial
 from typing import Any
 
-from relet.clock import HOUR, MINUTE, SECOND
 from relet.maintain.declarations import declare
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.store.port.metrics import PendingStats
 from tests.problems.incidents import Repair
 from tests.problems.ordinary_week import backlog_changes, catch_up, keep, run_some
 from tests.problems.situations import BusyShop, Situation
+from tests.support.units import HOUR, MINUTE, SECOND
 
 
 def declare_queue(shop: BusyShop, name: str = "default", **options: Any) -> None:

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from relet.clock import DAY, MINUTE, SECOND, SystemClock
+from relet.clock import SystemClock
 from relet.maintain.alert_round import HOLD_US, AlertRound
 from relet.rules.monitoring.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState, Destination, Severity
 from relet.runtime.events import silent
@@ -16,6 +16,7 @@ from tests.problems.incidents import Shop
 from tests.problems.services import ROUTING_KEY, bodies, chat_entries
 from tests.store.beds import Bed
 from tests.support.receiver import Receiver, first, status
+from tests.support.units import DAY, MINUTE, SECOND
 
 
 @pytest.fixture

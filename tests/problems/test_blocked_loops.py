@@ -6,13 +6,13 @@ from contextlib import closing
 import pytest
 from starlette.testclient import TestClient
 
-from relet.clock import HOUR, MINUTE
 from relet.web.site import make_site
 from tests.problems.blocked_loops import block, call_hangs
 from tests.problems.incidents import LINE, report_block
 from tests.problems.situations import ORDERED, BusyShop
 from tests.problems.stated_waits import declare_queue
 from tests.store.beds import Bed
+from tests.support.units import HOUR, MINUTE
 
 
 @pytest.fixture

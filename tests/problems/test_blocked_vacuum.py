@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 from relet import App
-from relet.clock import HOUR, MINUTE
 from relet.operations.problems.find import CurrentAlerts
 from relet.operations.problems.snapshot import read_snapshot
 from relet.records.status import ProblemInfo
@@ -22,6 +21,7 @@ from tests.problems.incidents import Shop
 from tests.store.beds import Bed, PostgresBed
 from tests.store.postgres.test_privileges import url_for
 from tests.support.postgres import PostgresServer
+from tests.support.units import HOUR, MINUTE
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from relet.clock import MINUTE, SECOND
 from relet.job.outcome import Ended, Outcome
 from relet.testing.manual_worker import ManualWorker
 from tests.problems.incidents import LEASE_US, Shop
 from tests.store.beds import Bed
+from tests.support.units import MINUTE, SECOND
 
 
 def lost_workers(shop: Shop) -> list[str]:

@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from relet import chain
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.formats.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
 from relet.maintain.notifications import CreateWebhookDeliveries
@@ -25,6 +24,7 @@ from relet.store.port.webhooks import DeliveryResult
 from tests.problems import incidents
 from tests.problems.incidents import Shop
 from tests.store.helpers import Worker
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 
 def fire_schedules(shop: Shop) -> None:

@@ -1,10 +1,10 @@
 """A token that a program still uses is reported before it expires."""
 
-from relet.clock import DAY, HOUR
 from relet.operations.tokens import hash_of, make_token
-from relet.operations.visitor import Role
 from relet.records.record import safe_text
+from relet.web.visitor import Role
 from tests.problems.incidents import Shop
+from tests.support.units import DAY, HOUR
 
 
 def new_token(shop: Shop, name: str, lasts_us: int | None):

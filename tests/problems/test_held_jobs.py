@@ -8,7 +8,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet.cli import main
-from relet.clock import HOUR, MINUTE
 from relet.job.job import NewJob, Options
 from relet.records.formatting import to_epoch_us
 from relet.rules.monitoring.health import Rules
@@ -18,6 +17,7 @@ from tests.problems import held_jobs, incidents
 from tests.problems.held_jobs import PROVIDER
 from tests.problems.situations import BANK, ORDERED, BusyShop
 from tests.store.beds import Bed
+from tests.support.units import HOUR, MINUTE
 
 BASE = "/admin/workers"
 sqlite_only = pytest.mark.parametrize("engine", ["file"])

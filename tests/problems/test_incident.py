@@ -6,11 +6,11 @@ import re
 import pytest
 from starlette.testclient import TestClient
 
-from relet.clock import MINUTE
 from relet.web.site import make_site
 from tests.problems.incidents import Shop, queue_fails, stage_ten_problems
 from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server
 from tests.support.receiver import Receiver, status
+from tests.support.units import MINUTE
 
 DASHBOARD = "https://tools.example/relet"
 EXPECTED = [

@@ -6,12 +6,12 @@ from contextlib import closing
 import pytest
 
 from relet.cli.admin.workers import lease_left
-from relet.clock import SECOND
 from relet.operations.doctor.health import health_of
 from relet.rules.monitoring.health import Rules
 from relet.testing.manual_worker import ManualWorker
 from tests.problems.incidents import Shop
 from tests.store.beds import Bed
+from tests.support.units import SECOND
 
 pytestmark = pytest.mark.parametrize("engine", ["file"])
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from relet.clock import HOUR, MINUTE
 from relet.job.job import Options
 from relet.operations.doctor.examine import check_problems, read_doctor_input
 from relet.operations.problems import growth
@@ -14,6 +13,7 @@ from tests.problems.held_jobs import PROVIDER
 from tests.problems.situations import BusyShop
 from tests.problems.stated_waits import declare_queue
 from tests.store.beds import Bed
+from tests.support.units import HOUR, MINUTE
 
 STEP_US = 15 * MINUTE
 KINDS = ("shared rate", "shared concurrency", "keyed rate", "keyed concurrency", "queue rate", "queue concurrency")

@@ -4,9 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from relet import App, Reject
+from relet import App, Reject, State
 from relet.job.job import NewJob
-from relet.job.state import State
 from relet.maintain.declarations import declare
 from relet.maintain.notifications import CreateWebhookDeliveries
 from relet.operations import jobs
@@ -14,10 +13,10 @@ from relet.operations.demand import DemandSnapshot
 from relet.operations.python import run_operation
 from relet.rules.monitoring.health import Rules
 from relet.rules.webhooks.webhook import QUEUE, TASK
-from relet.runtime.clock import HOUR, MINUTE
 from relet.testing.manual_worker import ManualWorker
 from tests.problems.incidents import LEASE_US, Shop
 from tests.store.contract.test_health import record_runs
+from tests.support.units import HOUR, MINUTE
 
 QUEUES = ("hooks", QUEUE)
 

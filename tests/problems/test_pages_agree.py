@@ -10,7 +10,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import Flow, Snooze
-from relet.clock import MINUTE
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.bulk_steps import encode_request
 from relet.operations.matching import JobQuery
@@ -20,6 +19,7 @@ from tests.problems.held_jobs import resets_wait_behind_news
 from tests.problems.ordinary_week import declare
 from tests.problems.situations import ORDERED, BusyShop
 from tests.store.beds import Bed
+from tests.support.units import MINUTE
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ from datetime import timedelta
 
 import pytest
 
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.formats.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
 from relet.maintain.node_health import node_health_tasks
@@ -23,6 +22,7 @@ from tests.store.beds import Bed
 from tests.store.helpers import put_new
 from tests.store.postgres.test_hosts import multi_host_url
 from tests.support.proxy import PostgresProxy
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 from tests.support.waiting import until
 
 FAILURES = {Kind.JOBS_FAILING, Kind.DEAD_LETTERS}

@@ -4,13 +4,13 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow, Limit, Retry
-from relet.clock import DAY, HOUR, MINUTE
 from relet.maintain.declarations import declare
 from relet.maintain.schedules import FireSchedules
 from relet.operations.demand import DemandSnapshot
 from relet.runtime.events import silent
 from relet.testing.manual_worker import ManualWorker
 from tests.problems.incidents import LEASE_US, Shop
+from tests.support.units import DAY, HOUR, MINUTE
 
 
 class Mailer:

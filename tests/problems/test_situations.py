@@ -12,7 +12,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.clock import HOUR, MINUTE, SECOND
 from relet.errors import NotFound, UsageError
 from relet.job.job import NewJob
 from relet.maintain.store_alerts import StoreWatch
@@ -29,6 +28,7 @@ from tests.problems.situations import HARMFUL, HARMLESS, BusyShop
 from tests.store.beds import Bed
 from tests.support.proxy import PostgresProxy
 from tests.support.receiver import Receiver, status
+from tests.support.units import HOUR, MINUTE, SECOND
 
 sqlite_only = pytest.mark.parametrize("engine", ["file"])
 SITUATIONS = HARMLESS | HARMFUL | ordinary_week.HARMLESS | ordinary_week.HARMFUL

@@ -6,10 +6,11 @@ from typing import Any
 import pydantic
 
 from relet import App
-from relet.clock import DAY, SECOND, Ids, ManualClock
+from relet.clock import Ids, ManualClock
 from relet.settings import Settings
 from relet.testing.manual_worker import ManualWorker
 from tests.store.beds import Bed, SqliteBed
+from tests.support.units import DAY, SECOND
 
 
 def model(*optional: str, **config: Any) -> Any:

@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from relet import Flow, chain
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.job import options_of
 from relet.job.newer_code import OtherCode
 from relet.operations.doctor.tasks import check_waiting
 from relet.store.port.values import SessionInfo
 from tests.rolling_deploy.releases import Release, record
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 from tests.work.flows.conftest import postgres_in_ci
 
 pytestmark = postgres_in_ci

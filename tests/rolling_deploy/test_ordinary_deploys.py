@@ -6,8 +6,8 @@ from typing import Any, NamedTuple
 import pytest
 
 from relet import Context, Flow, Job
-from relet.clock import HOUR, MINUTE
 from tests.rolling_deploy.releases import Release, model, record
+from tests.support.units import HOUR, MINUTE
 from tests.work.flows.conftest import postgres_in_ci
 
 Code = Callable[[Release], Callable[[], Job[Any]]]

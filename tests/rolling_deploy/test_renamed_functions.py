@@ -6,10 +6,10 @@ from collections.abc import Callable
 import pytest
 
 from relet import AsyncFlow, Context, Flow, Reject
-from relet.clock import DAY, HOUR
 from relet.work.flows.check import check
 from tests.rolling_deploy.releases import Release
 from tests.store.beds import Bed
+from tests.support.units import DAY, HOUR
 from tests.work.flows.conftest import one_engine
 
 METHODS = {

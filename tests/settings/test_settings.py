@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from relet.clock import SECOND
 from relet.errors import SettingsError
 from relet.rules.limits.limits import format_rule
 from relet.settings import Settings, table
 from relet.settings.table import TABLE
+from tests.support.units import SECOND
 
 
 def load(tmp_path: Path, **sources: Any) -> Settings:

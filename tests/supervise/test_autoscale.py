@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from relet.clock import MINUTE, MS, SECOND
 from relet.operations.demand import Load
 from relet.supervise.autoscale import ESTIMATE_INTERVAL_US, RequestEstimate, Scaler, ScaleTo
 from relet.supervise.program import Program, ProgramKind, Scaling
 from relet.work.supervised.protocol import Phase, Report
+from tests.support.units import MINUTE, MS, SECOND
 
 
 class ScalerDriver:

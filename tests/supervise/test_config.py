@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import MINUTE, SECOND
 from relet.errors import SettingsError
 from relet.runtime.clock import jitter
 from relet.settings import Settings
@@ -19,6 +18,7 @@ from relet.supervise.pm2_import import Imported, toml
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.slot import ProcessState
 from relet.work.supervised.protocol import Phase, Report
+from tests.support.units import MINUTE, SECOND
 
 RELET = (sys.executable, "-m", "relet")
 

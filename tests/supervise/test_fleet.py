@@ -13,7 +13,8 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from relet.runtime.clock import MINUTE, SECOND, ManualClock, SystemClock, jitter
+from relet.clock import ManualClock
+from relet.runtime.clock import SystemClock, jitter
 from relet.runtime.events import silent
 from relet.supervise import memory
 from relet.supervise.control import Answer, AskStatus, Reload, Scale, Stop
@@ -23,6 +24,7 @@ from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.record import ProcessRecord
 from relet.supervise.slot import Slot
 from relet.work.supervised.protocol import Phase, Report
+from tests.support.units import MINUTE, SECOND
 from tests.support.up import alive, python
 from tests.support.waiting import until
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.work.signals import WorkerLifecycle
 from relet.work.system import announcement
+from tests.support.units import SECOND
 
 
 def unstarted(clock: ManualClock) -> WorkerLifecycle:

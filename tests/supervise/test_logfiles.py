@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import DAY, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.supervise.child import MAX_LINE_BYTES, ProcessOutput
 from relet.supervise.logfiles import LogFile, Logs, archives, flush
+from tests.support.units import DAY, SECOND
 from tests.support.waiting import until
 
 

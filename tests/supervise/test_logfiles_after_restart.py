@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import DAY, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.supervise.logfiles import LogFile, archives
+from tests.support.units import DAY, SECOND
 from tests.support.waiting import until
 
 

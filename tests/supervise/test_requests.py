@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from relet.clock import MINUTE
 from relet.supervise.control import Answer, AskStatus, Delete, Reload, Request, Restart, Scale, Start, Stop
 from relet.supervise.perform import RequestHandler
 from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.slot import Slot
 from relet.work.supervised.protocol import Phase, Report
 from tests.supervise.test_fleet import FleetHarness
+from tests.support.units import MINUTE
 from tests.support.waiting import until
 
 MAIL = Program("mail", ProgramKind.WORKER, ("sleep", "600"))

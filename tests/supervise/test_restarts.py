@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from relet.clock import MINUTE, MS, SECOND
 from relet.supervise.program import Restarts
 from relet.supervise.slot import (
     BACKOFF_JITTER,
@@ -19,6 +18,7 @@ from relet.supervise.slot import (
     RestartAt,
     RestartDecision,
 )
+from tests.support.units import MINUTE, MS, SECOND
 
 EXACT = Random(0)
 EXACT.uniform = lambda a, b: (a + b) / 2  # type: ignore[method-assign]

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
-from relet.clock import MINUTE, SECOND
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
 from relet.supervise.slot import (
     DUMP_TIMEOUT_US,
@@ -28,6 +27,7 @@ from relet.supervise.slot import (
     StopCommand,
 )
 from relet.work.supervised.protocol import Drain, Phase, Report, StopWorker
+from tests.support.units import MINUTE, SECOND
 
 WORKER = Program(
     "mail", ProgramKind.WORKER, ("relet", "worker"), kill_timeout_us=10 * SECOND, listen_timeout_us=5 * SECOND

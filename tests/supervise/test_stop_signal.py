@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.supervise import process_group
 from relet.supervise.program import Bounds, Program, ProgramKind
 from relet.supervise.slot import Slot
 from tests.supervise.test_fleet import FleetHarness
+from tests.support.units import HOUR, MINUTE, SECOND
 from tests.support.up import alive, python
 from tests.support.waiting import until
 

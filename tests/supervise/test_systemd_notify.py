@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import SECOND
 from relet.supervise.systemd import SupervisorState, SystemdNotifier
+from tests.support.units import SECOND
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has systemd")
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import SECOND
 from relet.supervise.systemd import Service, unit
 from tests.support.programs import require_program
+from tests.support.units import SECOND
 
 
 def build_unit(folder: Path, *, user: str = "") -> tuple[str, ConfigParser]:

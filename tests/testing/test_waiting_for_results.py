@@ -7,9 +7,9 @@ from threading import Event
 import pytest
 
 from relet import App, Flow
-from relet.clock import MS
 from relet.errors import ResultTimeout
 from relet.testing import Harness, relet_test
+from tests.support.units import MS
 
 
 @pytest.fixture(autouse=True)

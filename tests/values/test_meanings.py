@@ -14,8 +14,8 @@ from relet.formats.moment import unix_time
 from relet.job.requirements import offers
 from relet.operations.jobs import cancel_many
 from relet.operations.python import run_operation
-from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.testing import Harness
+from tests.support.units import HOUR, MINUTE, SECOND
 from tests.values.plausible import SOON, member
 from tests.work.flows.conftest import BedHarness
 

@@ -8,8 +8,8 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.operations.tokens import IssuedToken, make_token
-from relet.operations.visitor import Role
 from relet.web.site import make_site
+from relet.web.visitor import Role
 from tests.support.time_limits import generous_time_limits
 
 __all__ = ["generous_time_limits"]

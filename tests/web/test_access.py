@@ -16,11 +16,11 @@ from relet.formats.redact import HIDDEN
 from relet.operations.operation import Operation
 from relet.operations.registry import BY_NAME, OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
-from relet.operations.visitor import Role, Visitor
 from relet.store.relational.store import RelationalStore
 from relet.web import legacy_api, serve
 from relet.web.auth import COOKIE, CSRF_HEADER, LoginThrottle
 from relet.web.site import make_site
+from relet.web.visitor import Role, Visitor
 from tests.app.work import work_off
 from tests.web.conftest import ROOT
 

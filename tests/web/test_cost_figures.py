@@ -8,13 +8,13 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.clock import DAY, HOUR
 from relet.formats.moment import from_at
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures
 from tests.store.contract.test_costs import cost_updates
 from tests.store.helpers import Worker, put_new
+from tests.support.units import DAY, HOUR
 
 pytestmark = pytest.mark.parametrize("engine", ["file"])
 

@@ -10,13 +10,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Received
-from relet.clock import DAY, HOUR, MINUTE, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.operations.tokens import IssuedToken, make_link, make_token
-from relet.operations.visitor import Role
 from relet.store.port.store import Store
 from relet.web.site import make_site
+from relet.web.visitor import Role
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures
+from tests.support.units import DAY, HOUR, MINUTE, SECOND
 
 pytestmark = pytest.mark.parametrize("engine", ["file", "postgres"])
 

@@ -11,10 +11,10 @@ from relet import App
 from relet.cli import main
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
-from relet.operations.visitor import Role
 from relet.web.forwarding import is_local
 from relet.web.remote.operations import TURNS
 from relet.web.serve import LOOPBACK
+from relet.web.visitor import Role
 
 API = "/api/v1"
 PAGES = "/admin/workers"

@@ -6,11 +6,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow
-from relet.clock import SECOND
 from relet.runtime.events import silent
 from relet.work.webhooks.delivery import create_delivery_app
 from tests.app.work import work_off
 from tests.store.helpers import Worker
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 LETTERS = "/api/admin/dead-letter-queue"

@@ -8,7 +8,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow
-from relet.clock import MINUTE, SECOND
 from relet.operations.tokens import IssuedToken
 from relet.store.port.store import Store
 from relet.web.site import Site, make_site
@@ -16,6 +15,7 @@ from tests.app.work import work_off
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures
 from tests.store.helpers import Worker, put_new
+from tests.support.units import MINUTE, SECOND
 from tests.web.test_expiry_and_revocation import StreamRefused, open_stream
 
 pytestmark = pytest.mark.parametrize("engine", ["file"])

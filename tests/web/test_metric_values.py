@@ -1,7 +1,6 @@
 """Test the Prometheus metrics of language models, webhooks, workers, queues and schedules, with a manual clock."""
 
 from relet import App
-from relet.clock import DAY, MINUTE, SECOND
 from relet.rules.monitoring.run_stats import COLUMNS
 from relet.rules.webhooks import webhook
 from relet.store.port.metrics import PendingStats
@@ -9,6 +8,7 @@ from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures
 from tests.store.helpers import Worker, put_new
+from tests.support.units import DAY, MINUTE, SECOND
 from tests.web.test_cost_figures import spend
 from tests.web.test_metrics import families
 

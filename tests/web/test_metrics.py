@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as read_plai
 from starlette.testclient import TestClient
 
 from relet import App, __version__
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.operations.tokens import IssuedToken
 from relet.rules.monitoring.health import Rules
 from relet.rules.monitoring.run_stats import COLUMNS
@@ -30,6 +30,7 @@ from relet.web import metrics
 from relet.web.metrics import exposition
 from relet.web.rising import Rising
 from tests.store.helpers import Worker
+from tests.support.units import SECOND
 
 Read = Callable[[str], Iterable[Metric]]
 read_open = cast("Read", getattr(openmetrics, "text_string_to_metric_families"))  # noqa: B009  it has no types of its own

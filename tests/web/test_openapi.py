@@ -12,10 +12,10 @@ from starlette.testclient import TestClient
 
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import make_token
-from relet.operations.visitor import Role
 from relet.web.openapi import describe
 from relet.web.remote.operations import TURNS
 from relet.web.site import _encoded_description, make_site
+from relet.web.visitor import Role
 from tests.web.conftest import make_app
 
 PARTS = 4

@@ -12,11 +12,11 @@ from relet.errors import StoreUnavailable
 from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.operation import Input, Invocation, Operation
-from relet.operations.visitor import Role, Visitor
-from relet.records.jobs import Change
+from relet.records import Change
 from relet.web.perform import perform
 from relet.web.problem import HttpProblem
 from relet.web.request_pool import RequestPool
+from relet.web.visitor import Role, Visitor
 
 ANN = Visitor("ann", Role.OPERATOR, "token")
 BOB = Visitor("bob", Role.OPERATOR, "token")

@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from concurrent.futures import Future
 
-from relet.clock import MS, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.web.request_pool import MAX_ENTRIES, MAX_TTL_US, MIN_TTL_US, TTL_FACTOR, ResponseCache
+from tests.support.units import MS, SECOND
 
 
 def answered(value: object) -> Callable[[], Future[object]]:

@@ -5,8 +5,7 @@ import os
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
-from relet import App, Context
-from relet.context import current
+from relet import App, Context, current
 
 app = App(os.environ.get("RELET_TEST_URL", "sqlite:///:memory:?name=hooked"))
 LEDGER = "RELET_TEST_LEDGER"

@@ -5,11 +5,10 @@ import re
 
 import pytest
 
-from relet import App, Context
+from relet import App, Context, State
 from relet.clock import Ids, ManualClock
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
-from relet.job.state import State
 from relet.logs.events import EventLogger
 from relet.work.activity_log import INTERVAL_US, MAX_JOBS_LOGGED, ActivityLog
 from tests.support.waiting import until

@@ -9,12 +9,12 @@ from threading import Event
 import pytest
 
 from relet import App, AsyncFlow, chain
-from relet.clock import MINUTE, SECOND
 from relet.runtime.clock import SystemClock
 from relet.settings import Settings
 from relet.work.burst import Burst
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.worker import Worker
+from tests.support.units import MINUTE, SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work.conftest import Sandbox
 

@@ -12,10 +12,11 @@ import pytest
 
 from relet import App, Flow, Limit, Retry, State, chain
 from relet.errors import StoreUnavailable, UsageError
-from relet.runtime.clock import HOUR, MS, SECOND, SystemClock
+from relet.runtime.clock import SystemClock
 from relet.work.burst import Burst, BurstMonitor
 from tests.store.helpers import Worker
 from tests.support.receiver import Receiver
+from tests.support.units import HOUR, MS, SECOND
 from tests.support.waiting import until
 
 

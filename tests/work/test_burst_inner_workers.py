@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 
 from relet import App
-from relet.runtime.clock import SECOND, SystemClock
+from relet.runtime.clock import SystemClock
 from relet.work.burst import Burst, BurstMonitor, BurstParts
 from relet.work.worker import Worker
+from tests.support.units import SECOND
 
 
 class WorkerPair:

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from relet import App, Limit
-from relet.clock import SECOND
 from relet.errors import DefinitionError, JobFailed, ReletWarning, UsageError
 from relet.work.style import ProcessingJob, ProcessingWorker
+from tests.support.units import SECOND
 from tests.work.conftest import Sandbox
 
 

@@ -5,11 +5,12 @@ from typing import Any
 
 import pytest
 
-from relet.clock import MS, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import Contended, OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.runtime.events import silent
 from relet.store.connections.connectivity import Connectivity
 from relet.work.connection import WorkerConnection
+from tests.support.units import MS, SECOND
 from tests.work.conftest import Sandbox
 
 

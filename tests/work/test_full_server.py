@@ -11,7 +11,6 @@ import pytest
 
 from relet import App
 from relet.errors import Contended
-from relet.runtime.clock import HOUR, MS, SECOND
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.postgres.open import migrate_postgres
@@ -20,6 +19,7 @@ from relet.work.maintenance import maintenance_tasks
 from relet.work.worker import Worker
 from tests.support.postgres import PostgresServer
 from tests.support.proxy import PostgresProxy
+from tests.support.units import HOUR, MS, SECOND
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

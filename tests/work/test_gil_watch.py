@@ -5,10 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.work.claiming.config import WorkerConfig
 from relet.work.gil_watch import GilWatch
 from relet.work.heartbeat import Heartbeat
+from tests.support.units import SECOND
 
 
 @pytest.mark.parametrize(("renewed_after_s", "is_blamed"), [(0, True), (99, False)])

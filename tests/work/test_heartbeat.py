@@ -3,11 +3,11 @@
 from random import Random
 from types import SimpleNamespace
 
-from relet.clock import SECOND
 from relet.store.port.values import RunControl, SessionStatus
 from relet.work.claiming.config import WorkerConfig
 from relet.work.heartbeat import Heartbeat, HeartbeatPlan, HeartbeatStep
 from relet.work.watchdog import LeaseExpiry
+from tests.support.units import SECOND
 
 KEY = (b"j" * 16, 1)
 OTHER = (b"k" * 16, 1)

@@ -12,15 +12,16 @@ from threading import Thread
 import pytest
 
 from relet import App
+from relet.clock import ManualClock
 from relet.maintain.pending_check import IDLE_AFTER_US, LATE_US
 from relet.rules.costs.budget import rule_of
-from relet.runtime.clock import HOUR, MINUTE, MS, SECOND, ManualClock
 from relet.settings import Settings
 from relet.work.worker import Worker
 from tests.store import helpers
 from tests.store.beds import BEGINNING, PostgresBed
 from tests.support.postgres import Databases
 from tests.support.proxy import FRONTEND, PostgresProxy
+from tests.support.units import HOUR, MINUTE, MS, SECOND
 from tests.support.waiting import until
 
 TICK_US = 100 * MS

@@ -4,10 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.job.outcome import Ended, Outcome
 from relet.work import memory_trim
 from tests.support.programs import IS_FREE_THREADED
+from tests.support.units import SECOND
 from tests.work.executors.test_fork_servers import run_python
 from tests.work.runs.test_runner import RunnerRig
 

@@ -8,14 +8,14 @@ from pathlib import Path
 import apsw
 import pytest
 
-from relet.clock import SECOND
+from relet import State
 from relet.errors import StoreError
-from relet.job.state import State
 from relet.maintain.downtime import REFUSED
 from relet.store.open import open_store
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import PostgresServer
 from tests.support.proxy import BACKEND, PostgresProxy
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox, _open

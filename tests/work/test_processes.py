@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from relet.job.state import State
+from relet import State
 from relet.store.port.rows import DeadFilter
 from tests.support import warm
 from tests.support.freezing import freeze_process

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from relet import State
 from relet.errors import NotFound, Refused
-from relet.job.state import State
 from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

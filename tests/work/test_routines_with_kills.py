@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from relet.clock import SECOND
 from relet.store.open import open_store
 from relet.store.port.store import Store
+from tests.support.units import SECOND
 from tests.support.waiting import until
 from tests.work.worker_pair import Pair
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox, _open

@@ -7,14 +7,14 @@ from typing import Any
 import psutil
 import pytest
 
-from relet import App
-from relet.clock import SECOND, Ids, SystemClock
+from relet import App, State
+from relet.clock import Ids, SystemClock
 from relet.errors import DefinitionError, Refused, SchemaMismatch, UsageError
 from relet.job.job import Counters, NewJob
 from relet.job.outcome import Ended
-from relet.job.state import State
 from relet.testing.manual_worker import ManualWorker
 from relet.work.runs.run import RunStop
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

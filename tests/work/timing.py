@@ -1,7 +1,8 @@
 """Leases and timeouts for tests of real workers, which must also pass when a busy machine stalls for some seconds."""
 
-from relet.runtime.clock import DAY, SystemClock
+from relet.runtime.clock import SystemClock
 from relet.work.worker import Worker
+from tests.support.units import DAY
 from tests.support.waiting import until
 
 SHORT_LEASE_S = 6

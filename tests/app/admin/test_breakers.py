@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 from relet import App, Breaker, BreakerOpen, RetryLater, Snooze
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import DefinitionError, NotFound, StoreUnavailable, UsageError
 from relet.rules.limits.breaker import BreakerState
 from relet.rules.limits.limits import rule_of
 from relet.testing import relet_test
 from tests.support.sqlite import put_database
+from tests.support.units import SECOND
 
 RULE = Breaker(failures=2, cool="10s", ignore=(KeyError,))
 

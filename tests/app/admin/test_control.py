@@ -6,8 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from relet import App, State
-from relet.app.tasks.task import Task
+from relet import App, State, Task
 from relet.clock import Ids, SystemClock
 from relet.errors import NotFound, PayloadError, Refused, UniqueConflict, UsageError
 from relet.testing.manual_worker import ManualWorker

@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 import relet.context.prices
-from relet import App, Context, Price, Retry
-from relet.app.tasks.task import Task
+from relet import App, Context, Price, Retry, Task
 from relet.errors import UsageError
 from relet.rules.costs.costs import Tokens
 from relet.settings import Settings

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.clock import MS, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.operations.demand import WITHIN_US, DemandSnapshot, Load
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 from tests.support.sqlite import put_database
+from tests.support.units import MS, SECOND
 
 
 @pytest.fixture

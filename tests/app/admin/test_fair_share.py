@@ -2,8 +2,7 @@
 
 import pytest
 
-from relet import App
-from relet.app.tasks.task import Task
+from relet import App, Task
 from relet.errors import DefinitionError, UsageError
 from tests.app.work import work_off
 

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from relet import App, Context, Limit, RetryLater
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import DefinitionError, NotFound, UsageError
 from relet.formats.moment import from_at
 from relet.testing import relet_test
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 

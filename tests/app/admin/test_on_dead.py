@@ -11,8 +11,7 @@ from threading import get_ident
 
 import pytest
 
-from relet import App, Reject
-from relet.app.tasks.task import Task
+from relet import App, Reject, Task
 from relet.errors import DefinitionError
 from relet.records import DeadJob
 from relet.testing import relet_test

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from relet import App, Context, Retry
-from relet.clock import HOUR
 from relet.errors import DefinitionError, NotFound, Refused
 from relet.maintain.schedules import FireSchedules
+from tests.support.units import HOUR
 from tests.support.waiting import until
 
 

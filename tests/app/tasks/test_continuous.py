@@ -12,12 +12,13 @@ from typing import Any, ClassVar
 import pytest
 
 from relet import App, Context, Fire, Retry, Routine
-from relet.app.admin.routines import RoutineStatus
 from relet.app.tasks.routine import RoutineOptions
-from relet.clock import MINUTE, SystemClock
+from relet.clock import SystemClock
 from relet.errors import DefinitionError, Refused, UsageError
+from relet.records import RoutineStatus
 from relet.testing import relet_test
 from tests.support.sqlite import put_database
+from tests.support.units import MINUTE
 from tests.support.waiting import until
 
 

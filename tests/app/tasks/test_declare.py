@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from relet import App, Context, Retry
-from relet.app.tasks.task import AsyncTask, Task
+from relet import App, Context, Retry, Task
+from relet.app.tasks.task import AsyncTask
 from relet.errors import DefinitionError, UsageError
 
 

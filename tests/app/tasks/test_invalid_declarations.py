@@ -5,8 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from relet import App, Flow
-from relet.app.tasks.inbound import Received
+from relet import App, Flow, Received
 from relet.errors import DefinitionError, UsageError
 
 SECRET = "Xk29sPq81LmZ7vTb40RwYc63"

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from relet import App
-from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.job import NewJob
+from tests.support.units import SECOND
 
 NOON = datetime(2040, 1, 1, 12, tzinfo=UTC)
 DEBOUNCED = {"unique": "{n}", "debounce": "10s"}

@@ -8,12 +8,11 @@ from typing import Any
 import pytest
 from msgspec.structs import asdict
 
-from relet import App, RetryLater, Snooze, State, current
+from relet import App, Retry, RetryLater, Snooze, State, current
 from relet.app.tasks.options import CallSpec, apply_call_options
 from relet.app.tasks.task import build_job
 from relet.errors import DefinitionError
 from relet.job.job import Options
-from relet.job.settlement import Retry
 from relet.testing import Harness, relet_test
 from tests.work.flows.conftest import BedHarness, flows_postgres
 

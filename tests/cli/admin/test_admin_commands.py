@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from relet.clock import SECOND, Ids
+from relet.clock import Ids
 from relet.job.job import NewJob
 from relet.operations import bulk_actions
 from relet.rules.monitoring.run_stats import COLUMNS, bucket
 from relet.store.port.metrics import PendingStats
 from tests.cli.conftest import Cli, SampleStore
+from tests.support.units import SECOND
 
 
 def flood(shop: SampleStore) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.records.jobs import BatchInfo
+from relet.records import BatchInfo
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
 

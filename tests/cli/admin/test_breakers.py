@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.records.breakers import BreakerStatus
+from relet.records import BreakerStatus
 from relet.records.status import Status
 from relet.rules.limits.breaker import BreakerRule
 from relet.store.port.values import BreakerReport

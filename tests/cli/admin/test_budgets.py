@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relet.job.job import Options
-from relet.records.costs import BudgetInfo
+from relet.records import BudgetInfo
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from relet.records.costs import Cost
+from relet.records import Cost
 from relet.store.port.values import JobUpdates, JobUsage
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms

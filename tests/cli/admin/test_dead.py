@@ -7,8 +7,8 @@ from uuid import UUID
 
 import pytest
 
-from relet.job.state import State
-from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
+from relet import State
+from relet.records import CauseInfo, DeadJob, DeadStats, MutedCause
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
 

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App
-from relet.clock import HOUR, SECOND, SystemClock
+from relet.clock import SystemClock
 from relet.job.job import NewJob, Options
 from relet.operations.doctor import host
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
@@ -32,6 +32,7 @@ from relet.store.port.metrics import PendingStats
 from relet.store.port.values import SessionInfo
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.units import HOUR, SECOND
 
 
 def doctor_input(shop: SampleStore, later: int = 0, **facts: Any) -> DoctorInput:

@@ -8,8 +8,8 @@ from uuid import UUID
 
 import pytest
 
-from relet.job.state import State
-from relet.records.jobs import EnqueuedJob
+from relet import State
+from relet.records import EnqueuedJob
 from relet.store.port.rows import JobFilter
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms

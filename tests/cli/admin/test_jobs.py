@@ -6,13 +6,12 @@ import json
 
 import pytest
 
-from relet import App
-from relet.clock import SECOND
+from relet import App, State
 from relet.job.outcome import Ended
-from relet.job.state import State
-from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo
+from relet.records import AttemptInfo, BondInfo, Change, JobInfo
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
+from tests.support.units import SECOND
 
 
 def test_ls_lists_jobs_of_every_state_newest_first(cli: Cli, shop: SampleStore) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from relet.records.limits import LimitInfo
+from relet.records import LimitInfo
 from relet.rules.limits.limits import QueueRule, rule_of
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms

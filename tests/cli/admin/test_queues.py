@@ -5,14 +5,13 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from relet import App
-from relet.clock import SECOND
+from relet import App, State
 from relet.job.job import Options
-from relet.job.state import State
-from relet.records.queues import QueueInfo, ShareInfo
+from relet.records import QueueInfo, ShareInfo
 from relet.records.workers import WorkerInfo
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.units import SECOND
 
 
 def test_ls_counts_jobs_in_each_queue(cli: Cli, shop: SampleStore) -> None:

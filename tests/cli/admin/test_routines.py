@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from relet import State
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
-from relet.job.state import State
-from relet.records.schedules import FiringInfo, RoutineStatus
+from relet.records import FiringInfo, RoutineStatus
 from relet.rules.schedules.recurrence import Recurrence
 from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane

@@ -9,12 +9,12 @@ import pytest
 
 from relet.cli.admin.top import BY_LETTER
 from relet.cli.output import Style
-from relet.clock import HOUR, SECOND
-from relet.records.schedules import FiringInfo, ScheduleStatus
+from relet.records import FiringInfo, ScheduleStatus
 from relet.records.status import ScheduleCounts
 from tests.cli.admin.test_routines import declare
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.units import HOUR, SECOND
 
 
 def put(cli: Cli, *more: str, name: str = "hourly", every: str = "1h") -> None:

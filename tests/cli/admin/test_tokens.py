@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from relet.cli import main
 from relet.operations.tokens import hash_of
-from relet.records.access import TokenInfo
+from relet.records import TokenInfo
 from relet.runtime.clock import secret
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms

@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from relet.clock import SECOND
 from relet.records import formatting
 from relet.records.health import QueueUptime, Span, Spans, Uptimes
 from relet.rules.monitoring.health import Rules
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.units import SECOND
 
 
 def test_uptime_is_reported_per_queue_with_remaining_allowed_downtime(cli: Cli, shop: SampleStore) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
+from relet.records import Delivery, DeliveryTry, WebhookInfo
 from relet.rules.webhooks.webhook import QUEUE, TASK
 from relet.store.port.webhooks import DeliveryResult
 from tests.cli.conftest import Cli, SampleStore

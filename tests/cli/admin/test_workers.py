@@ -4,13 +4,13 @@ operator.
 
 from __future__ import annotations
 
-from relet.clock import SECOND
-from relet.job.state import State
+from relet import State
 from relet.records.status import Status
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo
 from relet.store.port.values import SessionStats
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
+from tests.support.units import SECOND
 
 
 def lapse(shop: SampleStore) -> bytes:

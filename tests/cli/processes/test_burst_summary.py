@@ -10,10 +10,10 @@ from relet import App, Flow, Retry
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.cli.processes.burst import report_burst
-from relet.clock import SECOND
 from relet.rules.webhooks import webhook
 from relet.work.burst import Burst
 from tests.cli.conftest import SampleStore
+from tests.support.units import SECOND
 
 
 def summary(app: App) -> list[str]:

@@ -5,9 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from relet.clock import MINUTE, ManualClock
+from relet.clock import ManualClock
 from relet.contrib.celery.hosted.adapter import BeatHeartbeat
 from tests.contrib.celery_adapter.deployment import deployed
+from tests.support.units import MINUTE
 from tests.support.waiting import until
 
 

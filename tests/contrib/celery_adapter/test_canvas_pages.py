@@ -8,7 +8,6 @@ import pytest
 from celery import VERSION, chord, group
 from starlette.testclient import TestClient
 
-from relet.clock import DAY
 from relet.job.job import options_of
 from relet.operations import related_jobs
 from relet.rules.retention import Retention
@@ -17,6 +16,7 @@ from relet.web.pages.page import ROOT
 from relet.web.pages.timeline import MAX_ITEMS
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.move.office import run_sql
+from tests.support.units import DAY
 
 
 def timeline(shop, task_id):

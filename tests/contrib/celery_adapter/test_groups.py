@@ -15,9 +15,9 @@ from relet.contrib.celery import group_writer
 from relet.contrib.celery.group_writer import BATCH_JOBS
 from relet.contrib.celery.hosted import revoke_marks
 from relet.errors import OutcomeUnknown, Refused
-from relet.runtime.clock import HOUR
 from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
 from tests.support.proxy import BACKEND, PostgresProxy
+from tests.support.units import HOUR
 from tests.support.waiting import until
 
 SIZE = BATCH_JOBS + 20

@@ -2,8 +2,8 @@
 
 import pytest
 
-from relet.runtime.clock import SECOND
 from tests.contrib.celery_adapter.deployment import deployed, value
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

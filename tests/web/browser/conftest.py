@@ -19,13 +19,14 @@ from starlette.applications import Starlette
 from starlette.routing import Mount
 
 from relet import App, Breaker, Limit
-from relet.clock import DAY, SystemClock
+from relet.clock import SystemClock
 from relet.testing.manual_worker import ManualWorker
 from relet.web import request_pool
 from relet.web.pages import live
 from relet.web.site import Site, make_site
 from tests.app.work import work_off
 from tests.support.programs import require_program
+from tests.support.units import DAY
 from tests.support.waiting import until
 
 ROOT = "/a/b"

@@ -13,10 +13,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from relet import App, Breaker, Context, Flow, Limit, Retry
-from relet.clock import DAY, HOUR, MINUTE, MS, SECOND, Ids, ManualClock, SystemClock
+from relet.clock import Ids, ManualClock, SystemClock
 from relet.rules.monitoring.run_stats import COLUMNS, RUN, RUN_MAX, RUN_US, WAIT, WAIT_MAX, WAIT_US, bucket
 from relet.store.port.metrics import PendingStats
 from relet.testing.manual_worker import ManualWorker
+from tests.support.units import DAY, HOUR, MINUTE, MS, SECOND
 from tests.support.waiting import until
 
 CUSTOMERS = ("acme", "initech", "Müller & Söhne", "umbrella", "hooli")

@@ -13,16 +13,16 @@ import pytest
 from jinja2 import FunctionLoader
 
 from relet import App, Context, Flow
-from relet.clock import HOUR
 from relet.operations import bulk_actions
 from relet.operations.tokens import make_link, make_token
-from relet.operations.visitor import Role
 from relet.web.render import templates
 from relet.web.request_pool import RequestPool
 from relet.web.site import make_site
+from relet.web.visitor import Role
 from tests.app.work import work_off
 from tests.operations.test_flows import declare
 from tests.store.helpers import Worker
+from tests.support.units import HOUR
 from tests.support.waiting import until
 from tests.web.browser.conftest import TIMEOUT_MS, ServerThread, sample_app
 from tests.web.browser.forms import TEMPLATES, every_form, named

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from relet import App, Flow, Retry
-from relet.clock import SECOND
 from relet.web.pages import page as pages
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 # Playwright runs an event loop in the test's thread.

@@ -4,9 +4,10 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow
-from relet.clock import DAY, HOUR, ManualClock
+from relet.clock import ManualClock
 from relet.testing import Harness
 from relet.web.site import make_site
+from tests.support.units import DAY, HOUR
 
 
 @pytest.mark.parametrize("path", ["audit?", "export/audit.csv?", "batches?", "flows?finished=true&"])

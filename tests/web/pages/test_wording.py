@@ -10,7 +10,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Reject, Retry
-from relet.clock import DAY
 from relet.errors import StepFailed
 from relet.testing import Harness
 from relet.web import request_pool
@@ -18,6 +17,7 @@ from relet.web.pages import job as job_page
 from relet.web.pages import routines
 from relet.web.site import make_site
 from tests.store.beds import Bed
+from tests.support.units import DAY
 from tests.web.conftest import ROOT
 from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
 

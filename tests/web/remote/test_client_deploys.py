@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from relet.operations.tokens import make_token
-from relet.operations.visitor import Role
+from relet.web.visitor import Role
 from tests.support.pages import ROOT
 from tests.support.programs import require_program
 from tests.support.waiting import until

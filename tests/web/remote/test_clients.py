@@ -18,7 +18,7 @@ import pytest
 
 from relet import App
 from relet.operations.tokens import make_token
-from relet.operations.visitor import Role
+from relet.web.visitor import Role
 from tests.support.programs import missing_program, require_program
 from tests.support.waiting import until
 

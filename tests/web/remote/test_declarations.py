@@ -5,7 +5,6 @@ from contextlib import ExitStack
 import pytest
 
 from relet import Limit
-from relet.clock import HOUR
 from relet.maintain.declarations import declare
 from relet.rules.limits.limits import ROUTINES
 from relet.store.port.values import SessionInfo
@@ -13,6 +12,7 @@ from relet.work.webhooks.worker import _sender_settings
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the store fixtures
 from tests.store.helpers import news, put
+from tests.support.units import HOUR
 from tests.web.remote.test_turns import Site
 
 pytestmark = pytest.mark.parametrize("engine", ["file", pytest.param("postgres", marks=pytest.mark.slow)])

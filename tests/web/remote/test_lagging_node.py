@@ -7,16 +7,15 @@ from typing import Any
 
 import pytest
 
-from relet import App
+from relet import App, State
 from relet.job.settlement import SettleAnswer
-from relet.job.state import State
-from relet.operations.visitor import Role, Visitor
 from relet.runtime.events import silent
 from relet.store.cluster.store import ClusterStore
 from relet.web.remote.protocol import NewSession, RemoteJob, RunReport, TurnAnswer, TurnRequest
 from relet.web.remote.server import RemoteCall, RemoteServer
 from relet.web.remote.sessions import open_session
 from relet.web.remote.turn import RemoteTurn
+from relet.web.visitor import Role, Visitor
 from tests.store.helpers import put_new
 from tests.store.simulated_cluster import ClusterBed
 

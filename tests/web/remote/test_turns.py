@@ -18,16 +18,17 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Breaker, Context, Flow, Retry
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import DefinitionError
 from relet.operations.tokens import make_token
-from relet.operations.visitor import Role
 from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.web.remote.maintenance import ReclaimWhenReachable
 from relet.web.site import make_site
+from relet.web.visitor import Role
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the store fixtures
+from tests.support.units import SECOND
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("engine", ["file", pytest.param("postgres", marks=pytest.mark.slow)])

@@ -8,12 +8,13 @@ from random import Random
 from msgspec.structs import replace
 
 from relet import App
+from relet.clock import ManualClock
 from relet.job.outcome import Ended
-from relet.runtime.clock import SECOND, ManualClock
 from relet.store.connections.connectivity import ReconnectWindow, fail_fast_in_this_thread
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.runs.run import NullExecutor
 from relet.work.runs.runner import Executors, Runner
+from tests.support.units import SECOND
 from tests.work.factories import claim
 
 SESSION = b"s" * 16

@@ -2,9 +2,9 @@
 
 import pytest
 
-from relet.runtime.clock import MINUTE
 from relet.work.executors.child_protocol import Preload, TaskAddress
 from relet.work.executors.fork_servers import ForkServer
+from tests.support.units import MINUTE
 
 
 @pytest.mark.slow

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Flow, Snooze
-from relet.job.outcome import BreakerOpen
+from relet import App, AsyncFlow, BreakerOpen, Flow, Snooze
 from relet.testing import Harness
 
 

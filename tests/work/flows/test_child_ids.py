@@ -11,9 +11,10 @@ from relet import App, AsyncFlow, Context, Flow, Limit, Reject
 from relet.job.job import NewJob, Options
 from relet.operations import jobs as job_operations
 from relet.operations.python import run_operation
-from relet.runtime.clock import DAY, SECOND, derived_id, time_of_id
+from relet.runtime.clock import derived_id, time_of_id
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.units import DAY, SECOND
 from tests.work.flows.conftest import BedHarness
 from tests.work.flows.queries import row
 

@@ -1,12 +1,11 @@
 """Pruning and purging keep the jobs that a flow still needs, and remove the others."""
 
-from relet import App, Flow
-from relet.clock import DAY
-from relet.job.state import State
+from relet import App, Flow, State
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.contract.test_batches import start_batch
 from tests.store.helpers import Worker, new, put_new
+from tests.support.units import DAY
 from tests.work.flows.queries import row, steps, undo_job
 from tests.work.flows.shop import Shop
 

@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Job, Reject, Task
-from relet.clock import DAY
 from relet.job.requirements import CURRENT_FLOWS
 from relet.settings import Settings
 from relet.testing import Harness
 from relet.work.flows.check import check
 from tests.store.beds import Bed
+from tests.support.units import DAY
 from tests.work.flows.conftest import BedHarness, one_engine
 from tests.work.flows.queries import row, steps
 

@@ -8,9 +8,9 @@ import psycopg
 import pytest
 
 from relet import App, Flow, Task
-from relet.clock import DAY
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.units import DAY
 
 pytestmark = pytest.mark.slow
 

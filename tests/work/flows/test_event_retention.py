@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Flow, Reject
-from relet.clock import DAY, SECOND
 from relet.runtime.clock import derived_id
 from relet.store.port.store import Store
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.helpers import Worker, new, put, put_new
+from tests.support.units import DAY, SECOND
 from tests.work.flows.shop import Shop
 
 

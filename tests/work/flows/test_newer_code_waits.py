@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relet import App, Flow
-from relet.testing.harness import Harness
+from relet.testing import Harness
 from tests.work.flows.conftest import postgres_in_ci
 from tests.work.flows.test_newer_code import NewKind, OldKind
 

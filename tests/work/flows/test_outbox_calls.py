@@ -3,10 +3,10 @@
 import pytest
 
 from relet import Flow, Reject
-from relet.clock import DAY, SECOND
 from relet.errors import NotFound
 from relet.operations.short_ids import resolve_job_id
 from relet.store.port.inbox import OutboxEntry
+from tests.support.units import DAY, SECOND
 from tests.work.flows.conftest import postgres_in_ci
 from tests.work.flows.test_event_retention import events_after_pruning
 

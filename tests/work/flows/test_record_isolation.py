@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from relet.clock import DAY, HOUR
 from relet.errors import UsageError
 from relet.job.steps import FIRST_WINNER, StepKind, StepRow, StepState
 from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.values import JobUpdates
 from tests.store.beds import Bed
 from tests.store.helpers import IDS, Worker, new, news, put
+from tests.support.units import DAY, HOUR
 
 OPEN, DONE, FAILED = StepState.OPEN, StepState.DONE, StepState.FAILED
 

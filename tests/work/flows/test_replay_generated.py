@@ -14,11 +14,11 @@ import pytest
 
 from relet import App, Job
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.runtime.clock import HOUR
 from relet.testing import Harness
 from relet.work.flows import branches
 from relet.work.flows.check import check as check_deploy
 from tests.support.tiers import SCALE
+from tests.support.units import HOUR
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import row, steps
 from tests.work.flows.random_flows import RandomFlows

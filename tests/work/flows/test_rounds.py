@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from relet import App, Context, Flow, Job, Reject
-from relet.clock import DAY
 from relet.errors import Refused
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.units import DAY
 from tests.work.flows.conftest import BedHarness
 from tests.work.flows.queries import row, undo_job
 

@@ -8,10 +8,10 @@ from uuid import UUID
 import pytest
 
 from relet import App, AsyncFlow, Flow, Job, Reject
-from relet.clock import DAY
 from relet.errors import JobFailed, Refused
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.units import DAY
 from tests.work.flows.conftest import postgres_in_ci
 from tests.work.flows.queries import steps, undo_dead, undo_job
 

@@ -9,13 +9,13 @@ import psycopg
 import pytest
 
 from relet import App, Context, Flow, Reject, Task
-from relet.clock import DAY
 from relet.store.db.db_connection import run_script
 from relet.store.flows.delivery import store_event
 from relet.store.port.flows import NewEvent
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.helpers import Worker
+from tests.support.units import DAY
 from tests.work.flows.queries import row, steps
 
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from relet import App, AsyncFlow, Flow
-from relet.app.tasks.task import Call
+from relet import App, AsyncFlow, Call, Flow
 from relet.clock import SystemClock
 from relet.errors import StepFailed
 from tests.support import warm

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relet.job.state import State
+from relet import State
 from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

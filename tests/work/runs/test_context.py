@@ -7,12 +7,11 @@ from typing import Any
 
 import pytest
 
-from relet import current
-from relet.context.context import MAX_LOG_LINES, Context, enter
-from relet.context.run_info import Fire, RunInfo
+from relet import Cancel, Context, Fire, current
+from relet.context.context import MAX_LOG_LINES, enter
+from relet.context.run_info import RunInfo
 from relet.errors import LeaseLost, UsageError
 from relet.job.job import Fired
-from relet.job.outcome import Cancel
 from relet.store.port.values import JobProgress, JobUsage, LogLine
 
 JOB = b"j" * 16

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Cancel, Reject, Snooze
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.job.job import Fired, Options, encode_options
 from relet.job.outcome import Ended
 from relet.job.stored_texts import KEPT_UP
@@ -16,6 +16,7 @@ from relet.runtime.events import silent
 from relet.work.runs.continuous import run_passes, run_passes_on_loop
 from relet.work.runs.run import NullExecutor
 from relet.work.runs.runner import Executors, Runner
+from tests.support.units import SECOND
 from tests.work.factories import claim
 
 SESSION = b"s" * 16

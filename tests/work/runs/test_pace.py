@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from relet.clock import SECOND
 from relet.work.runs.pace import Pace
+from tests.support.units import SECOND
 
 STYLES = ["thread", "loop"]
 LONG_SLEEP_US = 3_600 * SECOND

@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, Reject
-from relet.job.state import State
+from relet import App, Reject, State
 from relet.testing import relet_test
 from tests.support.waiting import until
 from tests.work import returned

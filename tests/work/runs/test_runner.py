@@ -7,12 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Retry
-from relet.clock import SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.job.job import Counters, Options, encode_options
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, settle
 from relet.work.runs.run import NullExecutor, Run, RunStop
 from relet.work.runs.runner import Executors, Runner
+from tests.support.units import SECOND
 from tests.work.factories import claim
 
 SESSION, NEXT = b"s" * 16, b"n" * 16

@@ -9,10 +9,9 @@ from threading import Event
 import pytest
 from msgspec.structs import replace
 
-from relet import App, Cancel, Context, Flow, Reject, Snooze
-from relet.clock import SECOND, ManualClock
+from relet import App, Cancel, Context, Flow, Reject, Snooze, State
+from relet.clock import ManualClock
 from relet.job.outcome import Ended
-from relet.job.state import State
 from relet.store.port.values import LogLine
 from relet.testing import relet_test
 from relet.work.executors.event_loop import LoopExecutor
@@ -22,6 +21,7 @@ from relet.work.runs.pace import Pace
 from relet.work.runs.run import NullExecutor, RunStop
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.slow_runs import SlowRuns
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work.factories import claim
 

@@ -6,7 +6,7 @@ from typing import Any
 import apsw
 import pytest
 
-from relet.clock import MS, SECOND, ManualClock
+from relet.clock import ManualClock
 from relet.errors import OutcomeUnknown, StoreUnavailable
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
@@ -29,6 +29,7 @@ from relet.store.port.isolation import Isolation
 from relet.store.port.metrics import PendingStats
 from relet.store.port.values import SessionInfo
 from relet.work.runs.stats import WorkerRunStats
+from tests.support.units import MS, SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

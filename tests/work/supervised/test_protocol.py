@@ -7,13 +7,13 @@ from contextlib import ExitStack
 
 import pytest
 
+from relet import State
 from relet.cli.exits import Exit
-from relet.clock import SECOND
 from relet.errors import UsageError
-from relet.job.state import State
 from relet.work.supervised.client import FORCE_EXIT_DELAY_US, inherited_supervisor_socket
 from relet.work.supervised.protocol import VARIABLE, Died, Drain, Phase, StopWorker
 from tests.support.supervisor import Supervised
+from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

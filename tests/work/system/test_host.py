@@ -5,8 +5,9 @@ import time
 
 import pytest
 
-from relet.clock import MS, ManualClock
+from relet.clock import ManualClock
 from relet.work.system.host import StallDetector
+from tests.support.units import MS
 
 
 def work(seconds: float) -> None:

@@ -10,12 +10,12 @@ from contextlib import suppress
 
 import pytest
 
-from relet.clock import SECOND
 from relet.supervise.strays import start_time_of
 from relet.work.executors.guard import children
 from relet.work.supervised.protocol import Phase
 from relet.work.system.lease_process import LeaseProcessConfig
 from tests.support.programs import IS_FREE_THREADED
+from tests.support.units import SECOND
 from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Sandbox

@@ -13,7 +13,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Cancel, RetryLater
-from relet.clock import HOUR, MINUTE, SECOND
 from relet.rules.webhooks.webhook import webhook_of
 from relet.runtime.events import silent
 from relet.settings import Settings
@@ -23,6 +22,7 @@ from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` fixture
 from tests.store.helpers import Worker
 from tests.support.receiver import Receiver, status
+from tests.support.units import HOUR, MINUTE, SECOND
 
 pytestmark = pytest.mark.parametrize("engine", ["file", "postgres"])
 

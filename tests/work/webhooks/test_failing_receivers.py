@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 
-from relet.clock import DAY, SystemClock
+from relet.clock import SystemClock
 from relet.rules.webhooks.webhook import webhook_of
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.testing import Harness, relet_test
 from relet.work.webhooks.delivery import create_delivery_app
 from tests.support.receiver import Receiver, status
+from tests.support.units import DAY
 
 SECRET = "whsec_" + "A" * 32
 

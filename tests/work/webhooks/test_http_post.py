@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from relet.clock import SECOND, SystemClock
+from relet.clock import SystemClock
 from relet.outbound import http_post
 from relet.outbound.http_post import MAX_RESPONSE_BYTES, PostResult, WebhookPoster
 from tests.support.receiver import Receiver, Reply, dripping, silent, status
+from tests.support.units import SECOND
 
 LOOPBACK = ("127.0.0.0/8", "::1/128")
 

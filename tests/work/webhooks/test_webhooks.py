@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from standardwebhooks import Webhook as Verifier
 
+from relet import State
 from relet.clock import Ids
-from relet.job.state import State
 from relet.rules.webhooks.webhook import TASK, webhook_of
 from relet.store.port.rows import JobFilter
 from relet.store.port.webhooks import DeliveryRow
