@@ -10,9 +10,9 @@ import pytest
 
 from relet import App, Context, State, chain, group
 from relet.errors import Refused, UsageError
-from relet.job.requirements import CURRENT_FLOWS
 from relet.testing import relet_test
 from tests.app.work import work_off
+from tests.support.stored_values import CURRENT_FLOWS
 
 app = App("sqlite:///:memory:?name=chains")
 BERLIN = ZoneInfo("Europe/Berlin")

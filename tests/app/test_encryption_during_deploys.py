@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from relet import App, Context
-from relet.settings import Settings
+from tests.support.apps import app_with
 from tests.support.waiting import until
 
 OLD_KEY = "o" * 43
@@ -29,12 +29,12 @@ def read(ctx: Context) -> str:
     return ctx.parents[0].result.text
 
 
-def app_with(url: str, keys: str) -> App:
-    return App(settings=Settings.load({"url": url, "keys": keys, "poll": "50ms"}))
+def app_with_keys(url: str, keys: str) -> App:
+    return app_with(url, keys=keys, poll="50ms")
 
 
 def test_result_that_cannot_be_decrypted_is_not_taken_for_one_with_a_new_field(url: str) -> None:
-    with app_with(url, NEW_KEY) as writer, app_with(url, OLD_KEY) as reader:
+    with app_with_keys(url, NEW_KEY) as writer, app_with_keys(url, OLD_KEY) as reader:
         parent = writer.task(name="draft")(draft).enqueue()
         with writer.worker(slots=1):
             parent.result("30s")
@@ -47,7 +47,7 @@ def test_result_that_cannot_be_decrypted_is_not_taken_for_one_with_a_new_field(u
 
 
 def test_why_does_not_blame_the_task_for_a_postponement_whose_reason_it_cannot_decrypt(url: str) -> None:
-    with app_with(url, OLD_KEY) as old, app_with(url, OLD_KEY) as new, app_with(url, "") as viewer:
+    with app_with_keys(url, OLD_KEY) as old, app_with_keys(url, OLD_KEY) as new, app_with_keys(url, "") as viewer:
         old.task(name="draft")(draft)
         job = new.enqueue_by_name("draft", {"dry_run": True})
         with old.worker(slots=1):

@@ -11,7 +11,6 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
 
 from relet import App, Limit
-from relet.rules.limits.limits import QueueRule, parse_rates
 from tests.app.test_transactions_postgres import driver_url
 from tests.support.proxy import PostgresProxy
 
@@ -30,8 +29,8 @@ def proxy(migrated_pg_url: str) -> Iterator[PostgresProxy]:
 @pytest.fixture
 def app(proxy: PostgresProxy) -> Iterator[App]:
     with App(proxy.url) as made:
-        with made.shared.use() as store:
-            store.declare_limits({"api": QueueRule(1), "mail": QueueRule(rates=parse_rates("99/min"))}, "test")
+        made.limits["api"].set(concurrency=1)
+        made.limits["mail"].set(rate="99/min")
         yield made
 
 

@@ -11,9 +11,8 @@ import pytest
 
 from relet import App, Context, Flow, Reject, RetryLater, chain
 from relet.errors import DefinitionError, ResultTimeout, UsageError
-from relet.formats.moment import from_at
 from relet.testing import relet_test
-from tests.support.units import HOUR
+from tests.support.units import HOUR, as_datetime
 
 
 @dataclass
@@ -74,7 +73,7 @@ def test_default_policy_honours_retry_after(options: dict[str, Any], header: str
 
     @app.task(**options)
     def fetch(ctx: Context) -> None:
-        value = format_datetime(from_at(app.clock.now() + HOUR), usegmt=True) if header == "date" else header
+        value = format_datetime(as_datetime(app.clock.now() + HOUR), usegmt=True) if header == "date" else header
         if ctx.attempt == 1:
             httpx.Response(429, headers={"Retry-After": value}, request=httpx.Request("GET", "/")).raise_for_status()
 

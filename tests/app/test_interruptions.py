@@ -20,7 +20,6 @@ import pytest
 
 from relet import App, Task
 from relet.errors import UsageError
-from relet.store.port.store import Store
 
 
 @pytest.fixture
@@ -76,10 +75,10 @@ def test_signal_handlers_and_similar_callbacks_can_enqueue_during_a_database_cal
     assert len(notes(app)) == 1
 
 
-def interrupt_next_write(store: Store, monkeypatch: pytest.MonkeyPatch, interrupt: Callable[[], object]) -> None:
+def interrupt_next_write(store, monkeypatch: pytest.MonkeyPatch, interrupt: Callable[[], object]) -> None:
     real = type(store).enqueue
 
-    def interrupted(self: Store, *given: object) -> object:
+    def interrupted(self, *given: object) -> object:
         monkeypatch.undo()
         interrupt()
         return real(self, *given)  # type: ignore[arg-type]

@@ -7,13 +7,12 @@ import pytest
 
 from relet import App
 from relet.errors import SettingsError
-from relet.settings import Settings
 from relet.testing import relet_test
+from tests.support.apps import app_with
 
 
 def make_app(folder: Path, mock: str) -> App:
-    settings = Settings.load({"url": f"sqlite:///{folder}/jobs.db"}, env={"RELET_MOCK": mock}, cwd=folder)
-    app = App(settings=settings)
+    app = app_with(f"sqlite:///{folder}/jobs.db", env={"RELET_MOCK": mock}, cwd=folder)
 
     @app.mock(lambda prompt: f"mock of {prompt}")
     def ask(prompt: str) -> str:
@@ -58,8 +57,8 @@ def test_harness_enables_mocks_unless_settings_disable_them(tmp_path: Path) -> N
 
 
 def test_mock_mode_refuses_a_remote_database_unless_explicitly_forced(tmp_path: Path) -> None:
-    def load(url: str, mock: str) -> Settings:
-        return Settings.load({"url": url}, env={"RELET_MOCK": mock}, cwd=tmp_path)
+    def load(url: str, mock: str):
+        return app_with(url, env={"RELET_MOCK": mock}, cwd=tmp_path).settings
 
     for url in ("postgresql://db/shop", "postgresql://u@localhost,other/shop", "postgresql:///shop?host=db"):
         with pytest.raises(SettingsError, match=r"(?s)into a store on another host.*RELET_MOCK=always"):

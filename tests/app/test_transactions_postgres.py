@@ -17,10 +17,9 @@ from sqlalchemy.orm import Session
 
 from relet import App, Context, Job, Task
 from relet.errors import NotFound, Refused, UniqueConflict, UsageError
-from relet.job.settlement import SettleAnswer
-from relet.store.postgres.open import migrate_postgres
 from tests.app.work import work_off
 from tests.store.helpers import Worker
+from tests.support.commands import migrate
 
 
 @pytest.fixture
@@ -256,7 +255,7 @@ def test_unique_job_can_finish_while_an_open_transaction_enqueues_a_duplicate(
         second = add.options(tx=conn, **given).enqueue(1)
         answer = worker.end(claim)
     once_more = rerun or on_conflict == "debounce"
-    assert (answer, second.created, first.state) == (SettleAnswer.ACCEPTED, once_more, "succeeded")
+    assert (answer, second.created, first.state) == ("accepted", once_more, "succeeded")
 
 
 @pytest.mark.slow
@@ -273,7 +272,7 @@ def test_unique_key_is_reusable_once_its_job_expires_or_is_being_cancelled(
         conn.execute("update relet.job set created_at = created_at - 3600000000 where id = %s", [late.id])
         found = [add.options(tx=conn).enqueue(n) for n in (1, 2)]
         assert [job.created for job in found] == [True, True]
-        assert worker.end(claim) is SettleAnswer.ACCEPTED
+        assert worker.end(claim) == "accepted"
     with app._shared_store.use() as store:
         store.resolve_dependencies(10)
     assert [job.state for job in (late, asked, *found)] == ["cancelled", "succeeded", "ready", "ready"]
@@ -394,7 +393,7 @@ def test_job_enqueued_in_the_transaction_of_a_running_task_exists_only_if_that_t
 @pytest.mark.slow
 def test_job_is_written_to_the_database_schema_named_in_the_url(pg_url: str) -> None:
     url = f"{pg_url}{'&' if '?' in pg_url else '?'}schema=jobs2"
-    migrate_postgres(url)
+    migrate(url)
     with App(url) as app, psycopg.connect(pg_url) as conn:
 
         @app.task(name="noop")

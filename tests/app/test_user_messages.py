@@ -9,8 +9,8 @@ import pytest
 
 from relet import App
 from relet.errors import SettingsError
-from relet.settings import Settings
 from relet.testing import Harness, relet_test
+from tests.support.apps import app_with
 
 
 @pytest.fixture
@@ -70,5 +70,5 @@ def test_dead_letter_stack_starts_in_user_code(t: Harness, is_async: bool) -> No
 )
 def test_url_with_unsupported_driver_suggests_correct_url(url: str, meant: str) -> None:
     with pytest.raises(SettingsError, match="is not the URL of a store") as refused:
-        Settings.load({"url": url}, env={})
+        app_with(url)
     assert f"--url {meant}," in str(refused.value)

@@ -17,8 +17,6 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from relet import App
-from relet.job.outcome import Ended
-from relet.store.postgres.open import open_postgres
 from tests.app.test_django import project, use_database  # noqa: F401  `project` is a fixture.
 from tests.app.test_enqueue_round_trips import proxy, traffic_of  # noqa: F401  `proxy` is a fixture.
 from tests.app.test_transactions_postgres import driver_url
@@ -57,7 +55,7 @@ class Shop:
 def shop(migrated_pg_url: str, proxy: PostgresProxy) -> Iterator[Shop]:  # noqa: F811  It is the imported fixture.
     name = conninfo_to_dict(proxy.url)["dbname"]
     use_database(ENGINE="django.db.backends.postgresql", NAME=name, HOST="127.0.0.1", PORT=proxy.port, USER="postgres")
-    with App(proxy.url) as app, closing(open_postgres(migrated_pg_url)) as store:
+    with App(proxy.url) as app, closing(App(migrated_pg_url).open_store()) as store:
         yield Shop(migrated_pg_url, proxy, app, Sleeper(store))
     use_database(ENGINE="django.db.backends.dummy")
 
@@ -116,14 +114,14 @@ def test_workers_are_notified_after_the_commit_when_several_producers_are_active
 def test_requeued_job_wakes_an_idle_worker_while_another_producer_is_enqueuing(shop: Shop) -> None:
     shop.enqueue(2)
     assert shop.sleeper.is_woken()
-    with closing(open_postgres(shop.proxy.url)) as store, shop.other_producer():
+    with closing(App(shop.proxy.url).open_store()) as store, shop.other_producer():
         worker = Worker(store, "other")
         first, second = worker.claim(2)
         shop.proxy.trap(FRONTEND, containing=b"pg_notify")
-        worker.end(first, Ended.RELEASE)
+        worker.release(first)
         assert not_woken(shop.sleeper)
 
-        worker.end(second, Ended.RELEASE)
+        worker.release(second)
         assert shop.sleeper.is_woken()
 
 

@@ -10,12 +10,12 @@ from contextlib import closing, suppress
 import pytest
 
 from relet import App
-from relet.settings import Settings
-from relet.store.postgres.open import migrate_postgres
 from tests.atomic.faulty_shop import RELAY_POINTS, RUN_POINTS, make_shop
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT
 from tests.support import warm
+from tests.support.apps import app_with
+from tests.support.commands import migrate
 from tests.support.waiting import until
 
 LEASE_S = 2
@@ -118,7 +118,7 @@ def test_no_row_is_lost_or_repeated(orm, database, is_encrypted, new_migrated_pg
     keys = {"keys": key} if is_encrypted else {}
     variables = {"RELET_URL": store, "SHOP_ORM": orm, "SHOP_URL": url, "SHOP_IS_ATOMIC": "1"}
     with (
-        App(settings=Settings.load({"url": store, **keys}, env={})) as app,
+        app_with(store, **keys) as app,
         closing(make_shop(app, orm, url, creates_tables=True)) as shop,
     ):
         orders = Orders(shop)
@@ -150,7 +150,7 @@ def test_control_without_the_option_repeats_a_row(new_migrated_pg_url, pg_url, t
 
 @pytest.mark.slow
 def test_orders_that_are_placed_during_an_outage_of_the_store_run_once_afterwards(own_pg, pg_url, tmp_path):
-    migrate_postgres(store := own_pg.url(own_pg.create_database()))
+    migrate(store := own_pg.url(own_pg.create_database()))
     variables = {"RELET_URL": store, "SHOP_ORM": "sqlalchemy", "SHOP_URL": pg_url, "SHOP_IS_ATOMIC": "1"}
     with (
         App(store) as app,

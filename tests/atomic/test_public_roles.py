@@ -6,8 +6,8 @@ import psycopg
 import pytest
 
 from relet import App
-from relet.store.postgres.open import migrate_postgres
 from tests.atomic.orms import SqlalchemyShop
+from tests.support.commands import migrate
 from tests.support.proxy import PostgresProxy
 
 
@@ -72,7 +72,7 @@ def test_role_that_can_write_to_the_store_is_critical(admin, pg_url, schema):
     admin.execute(f"create schema if not exists {schema}; grant usage on schema {schema} to anon")
     admin.execute(f"alter default privileges in schema {schema} grant all on tables to anon")
     admin.execute("create table public.product (name text); grant select on public.product to anon")
-    migrate_postgres(url := f"{pg_url}?schema={schema}")
+    migrate(url := f"{pg_url}?schema={schema}")
     with App(url) as app:
         (finding,) = findings(app)
         assert finding.level == "bad"

@@ -9,9 +9,9 @@ from django.db import connection
 
 from relet import App
 from relet.errors import NotFound, UsageError
-from relet.settings import Settings
 from relet.testing import relet_test
 from tests.atomic.orms import AsyncShop, DjangoShop
+from tests.support.apps import app_with
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -19,7 +19,7 @@ def shop(request, orm, tmp_path, key):
     """An application whose database holds the store."""
     is_postgres = request.param == "postgres"
     url = request.getfixturevalue("new_migrated_pg_url") if is_postgres else f"sqlite:///{tmp_path}/all.db"
-    with App(settings=Settings.load({"url": url, "keys": key}, env={})) as app, closing(orm(app, url)) as shop:
+    with app_with(url, keys=key) as app, closing(orm(app, url)) as shop:
         yield shop
 
 

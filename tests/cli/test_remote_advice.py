@@ -9,7 +9,8 @@ import pytest
 from relet import App
 from relet.job.job import NewJob, Options
 from relet.store.port.values import SessionInfo
-from tests.cli.conftest import LEASE_US, Cli
+from tests.cli.conftest import Cli
+from tests.support.sample_store import LEASE_US
 
 TASKS = """
 from relet import App

@@ -3,7 +3,6 @@
 import pytest
 
 from relet.errors import Refused, UniqueConflict
-from relet.job.job import CRITICAL
 from tests.combinations.calls import call
 from tests.combinations.sequences import Stage
 
@@ -337,6 +336,6 @@ def test_interrupted_job_that_passes_its_deadline_behind_a_limit_ends_as_interru
         play.crash()
         play.prioritize("pay")
         play.advance(4)
-        play.harness.end_late_jobs("default", CRITICAL)
+        play.harness.end_late_jobs("default", play.app.jobs.list()[0].priority)
 
         assert [letter.reason for letter in play.app.dead.list()] == ["interrupted"]

@@ -13,10 +13,10 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from relet import App
-from relet.store.schema import read_schema_state
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.contrib.test_sentry import SET_UP, events_in
 from tests.docs.pages import ROOT, blocks_of
+from tests.support.commands import schema_status
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -85,7 +85,7 @@ def store(project: Project) -> Iterator[App]:
 
 def test_django_project_tests_pass_without_touching_the_real_job_database(project: Project) -> None:
     assert re.search(r"Ran \d\d tests", project.manage("test"))
-    assert read_schema_state(project.url).version == 0
+    assert schema_status(project.url)["version"] == 0
 
 
 @pytest.mark.parametrize("project", ["postgres"], indirect=True)
@@ -93,7 +93,7 @@ def test_project_tests_pass_under_pytest_and_in_parallel(project: Project) -> No
     project.manage("test", "--parallel", "2", "--reverse")
     project.variables["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     project.python("-m", "pytest", "-p", "django", "-p", "relet", "--ds", "mysite.settings", "shop/tests.py")
-    assert read_schema_state(project.url).version == 0
+    assert schema_status(project.url)["version"] == 0
 
 
 @pytest.mark.parametrize("project", ["sqlite"], indirect=True)
@@ -104,7 +104,7 @@ def test_documented_example_works_when_jobs_are_kept_in_a_separate_database(proj
     assert "Ran 1 test" in project.manage("test")
     assert not (project.path / "jobs.db").exists()
     assert "WARNINGS" not in Folder(project.path / "shop").python("../manage.py", "migrate")
-    assert read_schema_state(f"sqlite:///{project.path}/jobs.db").usable
+    assert schema_status(f"sqlite:///{project.path}/jobs.db")["usable"]
 
 
 def test_worker_started_by_manage_py_runs_django_tasks(project: Project, store: App) -> None:

@@ -23,8 +23,8 @@ from relet import App, AsyncFlow, Flow, Reject, Retry, Snooze
 from relet.contrib.otel import instrument
 from relet.errors import Refused
 from relet.testing import relet_test
-from relet.web.site import make_site
 from tests.support.waiting import until
+from tests.support.worker_steps import store_job
 
 
 class Traced:
@@ -108,7 +108,7 @@ def enqueue_over_http(traced: Traced) -> Any:
     propagate.inject(headers)
 
     def post() -> str:
-        with TestClient(make_site(traced.app, open_to_all=True).asgi, base_url="http://127.0.0.1:8700") as site:
+        with TestClient(traced.app.dashboard(open_to_all=True), base_url="http://127.0.0.1:8700") as site:
             return site.post("/api/v1/jobs", json={"task": "plain", "args": {"n": 1}}, headers=headers).json()["id"]
 
     return traced.app.job(Context().run(post))
@@ -200,13 +200,8 @@ def test_enqueue_many_creates_one_span_for_the_batch_and_the_metrics_count_every
 @pytest.mark.slow
 @pytest.mark.parametrize("left", ["nonsense", "[]", '{"traceparent": "no"}', None])
 def test_missing_or_invalid_trace_context_starts_new_trace(traced: Traced, left: str | None) -> None:
-    from msgspec.structs import replace
 
-    from relet.job.job import NewJob, Options
-
-    made = NewJob(traced.app.ids.job(), "plain", queue="mail")
-    with traced.app._shared_store.use() as store:
-        store.enqueue([made if left is None else replace(made, options=Options(trace=left))])
+    store_job(traced.app, "plain", queue="mail", options=None if left is None else {"trace": left})
     with traced.app.worker(poll="20ms"):
         (process,) = traced.spans("process mail")
     assert parent_of(process) is None

@@ -9,8 +9,8 @@ from pydantic_ai.exceptions import ModelHTTPError
 from relet import App, AsyncFlow, Flow, current
 from relet.contrib.pydantic_ai import ReletDurability
 from relet.testing import Harness
-from relet.work.flows.check import check
 from tests.contrib.agents import WAYS_TO_RUN, calls_once, run_plainly, scripted
+from tests.support.flow_check import check_flows
 from tests.work.flows.conftest import *  # noqa: F403  the harness on both engines
 from tests.work.flows.conftest import one_engine
 
@@ -80,7 +80,7 @@ def test_delegated_agent_pays_each_supplier_once_although_its_step_is_retried(ap
     office = Office(fails_after=3 if at_once else 2, at_once=at_once)
     job = delegating_flow(app, lambda ctx: run(office.clerk, "Pay.")).enqueue()
     t.run_until_idle()
-    assert [(result.ok, result.unasked) for result in check(app)] == [(True, ())]
+    assert [(result.ok, result.unused) for result in check_flows(app)] == [(True, ())]
     t.run_until_idle(skip_ahead=True)
 
     assert (job.result(0), office.paid, job.logs) == ("done", SUPPLIERS, [])

@@ -9,8 +9,8 @@ from pydantic_ai.messages import ModelMessagesTypeAdapter
 from relet import App, AsyncFlow
 from relet.contrib.pydantic_ai import ReletDurability
 from relet.testing import Harness
-from relet.work.flows.check import check
 from tests.contrib.agents import ignore_events, run_plainly, run_stream, scripted
+from tests.support.flow_check import check_flows
 from tests.work.flows.conftest import *  # noqa: F403  the harness on both engines
 from tests.work.flows.conftest import one_engine
 
@@ -74,7 +74,7 @@ def test_changed_model_repeats_no_request_and_no_tool(app: App, t: Harness, befo
 
     support.down = set()
     support.deploy(**after)
-    assert [(result.ok, result.unasked) for result in check(app)] == [(True, ())]
+    assert [(result.ok, result.unused) for result in check_flows(app)] == [(True, ())]
     app.emit("closed")
     t.run_until_idle()
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from relet.store.postgres.open import migrate_postgres
 from tests.crash.harness import Harness, RawDatabase
 from tests.crash.proxied_store import ProxiedStore
 from tests.store.invariants import check_invariants
+from tests.support.commands import migrate
 from tests.support.postgres import PostgresServer
 from tests.support.proxy import PostgresProxy
 from tests.support.sqlite import put_database
@@ -58,7 +58,7 @@ def sqlite_harness(tmp_path: Path) -> Iterator[Harness]:
 def own_server_harness(own_pg: PostgresServer, tmp_path: Path) -> Iterator[Harness]:
     """Provide a harness on a dedicated PostgreSQL server, which the test may kill and restart."""
     url = own_pg.url(own_pg.create_database())
-    migrate_postgres(url)
+    migrate(url)
     with _checked_on_exit(Harness("postgres", url, tmp_path)) as harness:
         yield harness
 

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from relet.errors import OutcomeUnknown, StoreUnavailable
-from relet.store.port.store import Store
 from tests.crash.operations import ACTS, Act
 from tests.crash.proxied_store import Make, ProxiedStore, Shape
 
@@ -52,7 +51,7 @@ def _cut(proxied: ProxiedStore, make: Make, warm: bool, reference: Shape, cut: t
     return reported
 
 
-def _reported_outcome(act: Act, store: Store) -> str:
+def _reported_outcome(act: Act, store) -> str:
     try:
         act.call(store)
     except OutcomeUnknown:

@@ -12,13 +12,13 @@ from typing import Any
 
 import apsw
 import pytest
+from msgspec.structs import replace
 
-from relet import State
+from relet import App, State
 from relet.errors import StoreFull, StoreUnavailable
-from relet.store.open import open_store
-from relet.store.port.store import Store
 from tests.crash import tasks
 from tests.crash.harness import ROOT, Harness
+from tests.store.helpers import new
 from tests.support import warm
 from tests.support.programs import require_program
 from tests.support.waiting import until
@@ -72,7 +72,7 @@ def test_no_enqueued_job_is_lost_when_a_process_forks_after_opening_the_sqlite_f
     assert done.returncode == 0, done.stderr
     ids = done.stdout.split()
     assert len(ids) == (20 if parent == "keep" else 15)
-    with closing(open_store(url)) as store:
+    with closing(App(url).open_store()) as store:
         found = store.insights.counts()[State.READY]
     assert found == len(ids), "acknowledged jobs are gone"
 
@@ -82,7 +82,7 @@ def test_no_job_is_lost_when_several_processes_create_the_sqlite_file_at_the_sam
     url = f"sqlite:///{tmp_path}/jobs.db"
     producers = [produce(url, 3) for _ in range(5)]
     made = [job for producer in producers for job in acknowledged(producer)]
-    with closing(open_store(url)) as store:
+    with closing(App(url).open_store()) as store:
         assert store.insights.counts()[State.READY] == len(set(made)) == 15
 
 
@@ -111,7 +111,7 @@ def test_file_is_usable_after_process_dies_while_creating_schema(tmp_path: Path,
     died = warm.run([sys.executable, "-c", _DIES_WHILE_IT_MAKES_THE_FILE, url, str(statement)], check=False)
     assert died.returncode == -signal.SIGKILL
     made = acknowledged(produce(url, 2))
-    with closing(open_store(url)) as store:
+    with closing(App(url).open_store()) as store:
         assert store.insights.counts()[State.READY] == len(made) == 2
 
 
@@ -161,7 +161,7 @@ def test_worker_keeps_running_while_another_process_vacuums_and_copies_the_datab
     until(lambda: worker.status().jobs_completed == 2000 + made)
     for event in ("session.lost", "worker.defect", "store.refused", "job.fenced"):
         assert not sqlite_harness.events_named(event)
-    with closing(open_store(f"sqlite:///{file}.copy")) as copy:
+    with closing(App(f"sqlite:///{file}.copy").open_store()) as copy:
         assert sum(copy.insights.counts().values()) >= 2000
 
 
@@ -242,7 +242,7 @@ class SizeLimitedApp:
 
 
 class _CappedStore:
-    def __init__(self, store: Store, capped_app: SizeLimitedApp) -> None:
+    def __init__(self, store, capped_app: SizeLimitedApp) -> None:
         self._store = store
         self._app = capped_app
 
@@ -273,9 +273,8 @@ def test_full_database_rejects_new_jobs_and_the_worker_saves_its_results_once_sp
 
 
 def _job(n: int) -> Any:
-    from relet.job.job import NewJob
 
-    return NewJob(n.to_bytes(16, "big"), "nobody.knows", args="{" + f'"n":"{"x" * 2000}"' + "}")
+    return replace(new("nobody.knows", args="{" + f'"n":"{"x" * 2000}"' + "}"), id=n.to_bytes(16, "big"))
 
 
 @pytest.mark.slow
@@ -307,13 +306,13 @@ def test_worker_survives_full_disk_without_losing_jobs(small_disk: Path, tmp_pat
 @pytest.mark.filterwarnings("ignore:SQLite .* can corrupt")
 def test_opening_the_database_on_a_full_disk_raises_a_store_full_error(small_disk: Path, engine: str) -> None:
     url = f"{engine}:///{small_disk}/jobs.db"
-    open_store(url).close()
+    App(url).open_store().close()
     _fill(small_disk / "filler")
     for one in (url, f"{engine}:///{small_disk}/new.db"):
         with pytest.raises(StoreFull, match="Free disk space"):
-            open_store(one)
+            App(one).open_store()
     (small_disk / "filler").unlink()
-    with closing(open_store(url)) as store:
+    with closing(App(url).open_store()) as store:
         store.enqueue([_job(1)])
 
 
@@ -347,7 +346,7 @@ def test_reaching_the_file_size_limit_raises_a_store_full_error(tmp_path: Path) 
     ran = warm.run(
         [sys.executable, "-c", _WRITES_UNTIL_A_LIMIT, url, str(file)], capture_output=True, text=True, check=True
     )
-    with closing(open_store(url)) as store:
+    with closing(App(url).open_store()) as store:
         assert store.insights.counts()[State.READY] == int(ran.stdout), "all that was acknowledged, and no more"
 
 

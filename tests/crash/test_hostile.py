@@ -14,11 +14,10 @@ import psycopg
 import pytest
 
 from relet import State
-from relet.cli import main
 from relet.errors import PayloadError, UsageError
-from relet.store.port.rows import DeadFilter
 from tests.crash import tasks
 from tests.crash.harness import Harness
+from tests.support.commands import run_command
 from tests.support.waiting import until
 
 ALLOWED = [
@@ -58,7 +57,7 @@ def cli(harness: Harness, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captur
 
     def run(*words: str) -> tuple[int, str, str]:
         capsys.readouterr()
-        status = main(words)
+        status = run_command(*words)
         return status, *capsys.readouterr()
 
     yield run
@@ -249,7 +248,8 @@ def test_job_with_corrupt_stored_arguments_fails_without_affecting_other_jobs(ha
     harness.worker()
     assert_valid_job_still_runs(harness)
     assert {(row.state, row.epoch) for row in map(harness.ended, made)} == {(State.DEAD, 1)}
-    found = harness.store.insights.dead(DeadFilter())
+    found = harness.store.insights.dead_letters([job.id.bytes for job in made]).values()
+    assert len(found) == len(made)
     assert all("PayloadError" in dead.error or "argument" in dead.error for dead in found)
 
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from relet.store.db.cipher import keyring_of
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.support.waiting import until
@@ -14,7 +13,9 @@ JOBS = 6_000
 
 @pytest.mark.slow
 def test_encryption_key_rotation_that_is_killed_midway_loses_no_job_and_can_be_resumed(harness: Harness) -> None:
-    app, new_id = tasks.app, keyring_of(NEW).current
+    app = tasks.app
+    app.settings = app.settings.override({"keys": NEW})
+    (new_id,) = (key.id for key in app.keys.list() if key.current)
     app.settings = app.settings.override({"keys": OLD})
     jobs = app.enqueue_many(tasks.add.call(n, 1) for n in range(JOBS))
     rotation = harness.command("keys", "rotate", keys=BOTH)

@@ -14,10 +14,10 @@ from uuid import UUID
 
 import pytest
 
-from relet.store.open import open_store
-from relet.store.postgres.open import migrate_postgres
+from relet import App
 from tests.crash.harness import Process
 from tests.crash.loop_disk import LoopDisk, NotOwnDisk, loop_disk
+from tests.support.commands import migrate
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 
@@ -71,13 +71,13 @@ class Machine:
         if self._server:
             self._server.start()
         self._acknowledged.update(UUID(line).bytes for line in _whole_lines(self._folder / "producer"))
-        with closing(open_store(self._url)) as store:
+        with closing(App(self._url).open_store()) as store:
             return self._acknowledged - store.insights.jobs_by_id(list(self._acknowledged)).keys()
 
     def finish_jobs(self) -> None:
         self._may_finish.touch()
         jobs = list(self._acknowledged)
-        with self._worker(), closing(open_store(self._url)) as store:
+        with self._worker(), closing(App(self._url).open_store()) as store:
             until(lambda: len(store.insights.ended_among(jobs)) == len(jobs))
 
     def starts(self) -> Counter[str]:
@@ -116,7 +116,7 @@ def new_machine(engine: str, folder: Path, *, flushes: bool) -> Iterator[Machine
             settings = {"fsync": "on" if flushes else "off", "wal_writer_delay": "10s"}
             server = stack.enter_context(PostgresServer.launch(disk.path / "postgres", settings=settings))
             url = server.url(server.create_database())
-            migrate_postgres(url)
+            migrate(url)
             disk.flush()  # The server's folder was created without a flush.
         yield Machine(disk, url, server, folder)
 

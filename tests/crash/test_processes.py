@@ -9,7 +9,6 @@ import psutil
 import pytest
 
 from relet import State
-from relet.store.port.rows import DeadFilter
 from tests.crash import tasks
 from tests.crash.harness import Harness, Process
 from tests.support.freezing import freeze_process
@@ -97,7 +96,7 @@ def test_job_that_keeps_killing_its_worker_process_is_dead_lettered_while_other_
     assert {(row.state, row.attempt, row.crashes) for row in rows} == {(State.SUCCEEDED, 0, 0)}
     row = harness.row(poison)
     assert (row.state, row.attempt, row.crashes) == (State.DEAD, 0, 3)
-    (dead,) = harness.store.insights.dead(DeadFilter())
+    (dead,) = tasks.app.dead.list()
     assert dead.reason == "poison"
     assert "ended with exit status 0" in dead.error
 

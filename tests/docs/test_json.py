@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from docs.generators.records import COMMAND_OUTPUTS, json_names, record_classes
-from relet.cli import main
+from tests.support.commands import run_command
 from tests.support.sqlite import put_database
 
 TASKS = """\
@@ -81,14 +81,14 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     # An app stays bound to the directory in which it was first used.
     monkeypatch.delitem(sys.modules, "json_shop", raising=False)
-    assert main(["enqueue", "add", "1", "2"]) == 0
+    assert run_command("enqueue", "add", "1", "2") == 0
     return capsys.readouterr().out.strip()
 
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_command_prints_documented_json_shape(name: str, shop: str, capsys: pytest.CaptureFixture[str]) -> None:
     words = [shop if word == "ID" else word for word in COMMANDS[name].split()]
-    main([*words, "--json"])
+    run_command(*words, "--json")
     printed = json.loads(capsys.readouterr().out)
     assert keys_of(dict(COMMAND_OUTPUTS)[name]) <= printed.keys()
 

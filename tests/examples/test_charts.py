@@ -23,8 +23,8 @@ from examples.charts.service import service
 from examples.charts.storage import ChartStorage
 from examples.charts.validate import validate
 from examples.charts.verify import image_error, png_size, svg_size
-from relet.settings import Settings
 from relet.testing import Harness, relet_test
+from tests.support.apps import configure
 
 ROWS = [{"year": 2001, "price": 7.5, "name": "a"}, {"year": 2002, "price": 9, "name": "b"}]
 BAR = {"chart": "bar", "data": ROWS, "x": "name", "y": "price"}
@@ -352,7 +352,7 @@ def test_chart_render_that_never_ends_is_killed_and_the_next_chart_is_still_draw
 ) -> None:
     monkeypatch.setenv("CHARTS_FOLDER", str(tmp_path))
     monkeypatch.setattr(tasks, "storage", ChartStorage(tmp_path / "shelf"))
-    tasks.app.settings = Settings.load(code={"url": f"sqlite:///{tmp_path}/jobs.db"})
+    configure(tasks.app, url=f"sqlite:///{tmp_path}/jobs.db")
     with tasks.app, TestClient(service(open_to_all=True)) as web, tasks.app.worker(slots=1, cancel_grace="100ms"):
         never = tasks.render.options(timeout="1s", priority="critical").enqueue("0" * 32, Order(ENDLESS_SPEC, "svg", 1))
         drawn = tasks.render.enqueue(order(BAR).key, order(BAR))

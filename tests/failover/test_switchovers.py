@@ -17,12 +17,12 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
 from relet import App
-from relet.store.postgres.open import migrate_postgres
 from tests.atomic.orms import SqlalchemyShop
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT
 from tests.failover.pair import Pair, run, server_pair, start_as_standby
 from tests.failover.shop import POOLS, declare_tasks
+from tests.support.commands import migrate
 from tests.support.sqlite import put_database
 from tests.support.waiting import until
 
@@ -69,7 +69,7 @@ class Site:
         database = pair.old.create_database()
         if shares_server:
             store = pair.old.create_database()
-            migrate_postgres(pair.old.url(store))
+            migrate(pair.old.url(store))
             urls = {"old": pair.old.url(store), "new": pair.new.url(store), "workers": pair.url(store)}
         else:
             put_database(folder / "jobs.db")

@@ -12,10 +12,10 @@ import psycopg
 import pytest
 
 from relet import State
-from relet.store.postgres.open import migrate_postgres
 from tests.crash import tasks
 from tests.crash.harness import Harness
 from tests.failover.pair import server_pair
+from tests.support.commands import migrate
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 
@@ -42,7 +42,7 @@ def test_job_begins_once_if_a_failover_loses_its_claim(
 ):
     with server_pair() as pair:
         url = pair.url(pair.old.create_database())
-        migrate_postgres(url)
+        migrate(url)
         with closing(Harness("postgres", url, tmp_path)) as harness:
             Path(f"{harness.marks_path}.go").touch()
             job = tasks.slow_thread_once.enqueue(harness.marks_path)

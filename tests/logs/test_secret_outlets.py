@@ -8,9 +8,9 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.cli import main
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.contrib.test_mcp import server, use
+from tests.support.commands import run_command
 from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
@@ -132,7 +132,7 @@ def read_commands(url, jobs, capsys):
     printed = {}
     for command in (*commands, *(f"{command} --json" for command in commands)):
         capsys.readouterr()
-        main([*command.split(), "--url", url])
+        run_command(*command.split(), "--url", url)
         printed[command] = "".join(capsys.readouterr())
     return printed
 

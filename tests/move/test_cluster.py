@@ -9,7 +9,6 @@ from threading import Event
 
 import pytest
 
-from relet.cli.exits import Exit
 from relet.errors import Contended, OutcomeUnknown, StoreMoved, StoreUnavailable
 from relet.store.cluster import config
 from relet.store.cluster.local import LocalCluster, free_addresses
@@ -20,6 +19,7 @@ from tests.cli.conftest import Cli
 from tests.move.conftest import NewStore, with_jobs
 from tests.move.office import Office, dump, run_sql
 from tests.support import warm
+from tests.support.commands import Exit
 from tests.support.receiver import Receiver
 from tests.support.waiting import until
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.cli.exits import Exit
 from relet.errors import ReletWarning
 from tests.cli.conftest import Cli
 from tests.move.conftest import POSTGRES, NewStore, enqueue, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
+from tests.support.commands import Exit
 from tests.support.receiver import Receiver
 
 NEW = "sqlite:///new.db"

@@ -10,7 +10,6 @@ import psycopg
 import pytest
 
 from relet import App
-from relet.cli.exits import Exit
 from relet.errors import SettingsError
 from relet.operations.registry import BY_NAME
 from relet.store.cluster.local import LocalCluster
@@ -26,6 +25,7 @@ from tests.contrib.celery_adapter.deployment import deployed
 from tests.contrib.programs import Folder
 from tests.move.conftest import POSTGRES, NewStore, move_until
 from tests.move.office import Office, dump, run_sql
+from tests.support.commands import Exit
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.upgrade.test_stores import STORES, read_dump, restore_sqlite
 

@@ -6,7 +6,6 @@ import pytest
 
 from relet import App
 from relet.errors import Refused
-from relet.store.open import open_store
 from tests.move.conftest import POSTGRES, NewStore, move, with_jobs
 from tests.move.office import run_sql
 from tests.store.helpers import Worker
@@ -20,7 +19,7 @@ from tests.store.helpers import Worker
 )
 def test_move_is_refused_only_until_the_last_worker_is_gone(new_store: NewStore, engine: str, change: str) -> None:
     source, target = with_jobs(new_store(engine)), new_store("sqlite")
-    with closing(open_store(source)) as store:
+    with closing(App(source).open_store()) as store:
         Worker(store, "w1")
     with pytest.raises(Refused, match=r"Workers are running on .*: w1\."):
         move(source, target)

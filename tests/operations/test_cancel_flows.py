@@ -7,9 +7,8 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.cli import main
-from relet.web.site import make_site
 from tests.app.work import work_off
+from tests.support.commands import run_command
 from tests.web.conftest import bearer, token
 from tests.work.flows.test_keep_steps import Shop
 
@@ -37,14 +36,14 @@ def ids(app):
 
 @pytest.fixture
 def site(app):
-    with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+    with TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as client:
         yield client
 
 
 @pytest.fixture
 def cli(app, ids, capsys):
     def run(command):
-        status = main([*command.format(**ids).split(), "--url", app.url])
+        status = run_command(*command.format(**ids).split(), "--url", app.url)
         said = capsys.readouterr()
         assert status == 0, said
         return said
@@ -106,7 +105,7 @@ def test_http_keeps_steps_with_the_right_to_cancel(app, ids, bearer, path, count
     is_single = count == "also_cancelled"
     body = {"keep_steps": True} if is_single else {"keep_steps": True, "task": "ship"}
     scope = "jobs.cancel" if is_single else "jobs.cancel-matching"
-    with TestClient(make_site(app, open_to_all=False).asgi, base_url="http://localhost") as site:
+    with TestClient(app.dashboard(open_to_all=False), base_url="http://localhost") as site:
 
         def cancel_as(role):
             headers = bearer(role, name=role, scopes=[scope] if role == "operator" else [])

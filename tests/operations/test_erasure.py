@@ -7,8 +7,6 @@ import pytest
 
 from relet import App, Reject
 from relet.errors import PayloadError, Refused, UniqueConflict
-from relet.operations.python import run_operation
-from relet.operations.rerun import run_again
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
@@ -63,7 +61,7 @@ def test_deleting_a_job_erases_its_corrected_arguments(t: Harness, correct: Call
 
 
 def test_deleting_a_copy_erases_the_arguments_that_it_was_given(t: Harness):
-    copy = run_operation(t.app, run_again, id=letter_of(t.app, 3), patch={"email": "ann@example.com"})
+    copy = t.app.jobs.again(letter_of(t.app, 3), patch={"email": "ann@example.com"})
     t.run_until_idle()
     t.app.jobs.delete(copy.id)
     assert "ann@" not in audit(t)

@@ -14,10 +14,9 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Reject, Retry
-from relet.cli import main
 from relet.errors import NotFound, Refused
-from relet.web.site import make_site
 from tests.app.work import work_off
+from tests.support.commands import run_command
 from tests.support.waiting import until
 
 PAGES = "/admin/workers"
@@ -74,14 +73,14 @@ def app(shared_url):
 
 @pytest.fixture
 def site(app):
-    with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+    with TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as client:
         yield client
 
 
 @pytest.fixture
 def cli(app, capsys):
     def run(*words, status=0):
-        code, said = main([*map(str, words), "--url", app.url]), capsys.readouterr()
+        code, said = run_command(*words, "--url", app.url), capsys.readouterr()
         assert status in (None, code), said
         return said.out
 
@@ -175,7 +174,7 @@ def test_failed_flow_can_be_undone_once_from_the_python_api_cli_or_http_api(app,
 @pytest.mark.slow
 def test_operator_can_wake_a_waiting_flow_via_python_cli_http_and_dashboard(app, site, cli, capsys):
     jobs = [started(app) for _ in range(4)]
-    assert main(["jobs", "snooze", str(jobs[0].id), "--due", "now", "--url", app.url]) == 0
+    assert run_command("jobs", "snooze", str(jobs[0].id), "--due", "now", "--url", app.url) == 0
     assert f"relet flows skip {jobs[0].id} ok:7" in capsys.readouterr().err
     app.flows.skip(jobs[0].id, "ok:7")
     assert cli("flows", "skip", jobs[1].id, "ok:7") == "skipped ok:7\n"
@@ -307,7 +306,7 @@ def test_job_event_stream_can_resume_after_any_event(app, site):
         assert frames(site.get(path, headers={"last-event-id": cursor})) == whole[n:]
     assert [site.get(path, params={"after": after}).status_code for after in (whole[-1][0], "x")] == [204, 400]
     assert site.get(f"/api/v1/jobs/{'0' * 32}/events").status_code == 404
-    with TestClient(make_site(app).asgi) as closed:
+    with TestClient(app.dashboard()) as closed:
         assert closed.get(path).status_code == 401
 
 
@@ -429,7 +428,7 @@ def test_encrypted_results_are_shown_only_to_role_allowed_to_decrypt(tmp_path, m
     monkeypatch.setenv("RELET_KEYS", "A" * 43)
     monkeypatch.setenv("RELET_DECRYPT_ROLE", role)
     app = declare(App(f"sqlite:///{tmp_path}/jobs.db"))
-    with app, TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as site:
+    with app, TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as site:
         job = started(app)
         page = site.get(f"{PAGES}/jobs/{job.id}").text
         assert ("Approve" if seen else "Value, as JSON") in page

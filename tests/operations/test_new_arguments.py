@@ -11,7 +11,6 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.errors import PayloadError
-from relet.web.site import make_site
 from tests.app.work import work_off
 
 
@@ -28,7 +27,7 @@ def app(shared_url: str) -> Iterator[App]:
 
 @pytest.fixture
 def site(app: App) -> Iterator[TestClient]:
-    with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+    with TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as client:
         yield client
 
 

@@ -6,16 +6,15 @@ import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgspec
 import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.cli import main
 from relet.errors import NotFound, UsageError
-from relet.records.record import to_output
-from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop
+from tests.support.commands import run_command
 
 Ask = Callable[[str, str], list[Any]]
 
@@ -31,9 +30,9 @@ def ask(app: App, capsys: pytest.CaptureFixture[str]) -> Ask:
     """Return a function that runs a command and an HTTP request, and returns both JSON results."""
 
     def answers(command: str, path: str) -> list[Any]:
-        main([*command.split(), "--url", app.url, "--json"])
+        run_command(*command.split(), "--url", app.url, "--json")
         printed = json.loads(capsys.readouterr().out)
-        with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+        with TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as client:
             return [printed, client.get(f"/api/v1{path}").raise_for_status().json()]
 
     return answers
@@ -82,7 +81,7 @@ def test_task_stats_count_runs_and_failures(app: App, ask: Ask) -> None:
     (found,) = app.figures.tasks()
     assert (found.task, found.runs, found.failures, found.dead) == ("charge", 2, 2, 2)
     for answer in ask("tasks", "/tasks/stats"):
-        assert answer["tasks"] == [to_output(found)]
+        assert answer["tasks"] == [msgspec.to_builtins(found)]
     assert app.figures.tasks(queue="other") == []
 
 

@@ -2,13 +2,13 @@
 options.
 """
 
+import json
 from collections.abc import Iterator
 from typing import Literal
 
 import pytest
 
 from relet import App
-from relet.job.job import options_of
 from tests.operations.shop import make_shop
 
 
@@ -52,4 +52,4 @@ def test_copy_of_an_ordered_job_keeps_its_order_on_dead_option(app: App, on_dead
     with app._shared_store.use() as store:
         row = store.insights.job(copy.id.bytes)
     assert row is not None
-    assert options_of(row.options).order_continues is (on_dead == "continue")
+    assert json.loads(row.options).get("order_continues", False) is (on_dead == "continue")

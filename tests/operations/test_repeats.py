@@ -9,7 +9,6 @@ from relet import App, Cancel, Flow, Reject, Snooze
 from relet.errors import Refused
 from relet.operations import bulk_actions
 from relet.operations.python import run_operation
-from relet.web.site import make_site
 from tests.cli.conftest import cli
 from tests.store.beds import file_bed
 from tests.work.flows.conftest import BedHarness
@@ -202,7 +201,7 @@ def test_copy_of_any_other_cancelled_job_runs(t, way, before):
     else:
         shop.errors.append(Snooze(60) if before == "snooze" else ValueError())
         t.run_until_idle()
-    action = shop.app.bulk.start("cancel", task="pay")
+    action = run_operation(shop.app, bulk_actions.start, verb="cancel", task="pay")
     assert (shop.app.bulk.undo(action.id).undone if way == "undo" else COPIES[way](shop.app, task="pay")) == 1
     assert shop.work() == [1]
 
@@ -269,7 +268,7 @@ def test_command_says_how_many_interrupted_jobs_it_skips_or_includes(incident, c
 
 
 def test_http_and_dashboard_count_interrupted_jobs(incident):
-    with App(incident.url, clock=incident.app.clock) as app, TestClient(make_site(app, open_to_all=True).asgi) as site:
+    with App(incident.url, clock=incident.app.clock) as app, TestClient(app.dashboard(open_to_all=True)) as site:
         for path in ("dead", "jobs"):
             answer = site.post(f"/api/v1/{path}/retry", json={"all": True, "dry_run": True}).json()
             assert (answer["matched"], answer["interrupted_skipped"]) == (2, 1)

@@ -5,8 +5,6 @@ from decimal import Decimal
 import pytest
 
 from relet import App
-from relet.operations import budgets, costs
-from relet.operations.python import run_operation
 from relet.testing import Harness
 from tests.operations.shop import make_shop
 from tests.support.units import DAY
@@ -25,28 +23,29 @@ def spend_a_quarter(app: App, t: Harness, tenant: str = "acme") -> None:
 
 
 def test_budget_does_not_show_the_spending_of_an_earlier_period(app: App, t: Harness):
-    run_operation(app, budgets.change, name="ai", amount="20 USD/day", per="tenant", limit="ai")
+    app.budgets["ai"].set("20 USD/day", per="tenant", limit="ai")
     spend_a_quarter(app, t, "yesterday")
-    assert run_operation(app, budgets.show, name="ai", key="yesterday").budget.spent == Decimal("0.25")
+    assert app.budgets["ai"].status("yesterday").spent == Decimal("0.25")
     t.advance("1d")
     spend_a_quarter(app, t, "today")
-    shown = run_operation(app, budgets.show, name="ai", key="yesterday")
-    assert (shown.budget.spent, [tenant.key for tenant in shown.keys]) == (0, ["today"])
+    budget = app.budgets["ai"]
+    assert (budget.status("yesterday").spent, [tenant.key for tenant in budget.keys()]) == (0, ["today"])  # noqa: SIM118  it is no dict
 
 
 def test_budget_state_changes_to_warned_and_then_to_exceeded_as_spending_grows(app: App, t: Harness):
-    run_operation(app, budgets.change, name="ai", amount="0.75 USD/day", queue="default", warn="0.5")
+    app.budgets["ai"].set("0.75 USD/day", queue="default", warn="0.5")
     for expected in ("open", "warned", "exceeded"):
         spend_a_quarter(app, t)
-        assert run_operation(app, budgets.show, name="ai").budget.state == expected
+        assert app.budgets["ai"].info().state == expected
 
 
 @pytest.mark.parametrize(("closes", "expected"), [(None, ("new",)), (["intake"], ("intake",))])
 def test_budget_moved_to_another_queue_stops_that_queue_by_default(
     app: App, closes: list[str] | None, expected: tuple[str]
 ):
-    run_operation(app, budgets.change, name="ai", amount="20 USD/day", queue="old", closes=closes)
-    assert run_operation(app, budgets.change, name="ai", queue="new").closes == expected
+    app.budgets["ai"].set("20 USD/day", queue="old", closes=closes)
+    app.budgets["ai"].set(queue="new")
+    assert app.budgets["ai"].info().closes == expected
 
 
 def test_cost_report_covers_a_period_given_in_hours_or_in_seconds(app: App, t: Harness):
@@ -55,6 +54,6 @@ def test_cost_report_covers_a_period_given_in_hours_or_in_seconds(app: App, t: H
     spend_a_quarter(app, t)
     t.advance("3h")
     spend_a_quarter(app, t)
-    (day,) = run_operation(app, costs.add_up, by=["day"], since="5h").costs
-    (last_hour,) = run_operation(app, costs.add_up, since=3600).costs
+    (day,) = app.costs.sum(by=["day"], since="5h")
+    (last_hour,) = app.costs.sum(since=3600)
     assert (day.amount, last_hour.amount) == (Decimal("0.5"), Decimal("0.25"))

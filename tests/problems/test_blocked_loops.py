@@ -6,7 +6,6 @@ from contextlib import closing
 import pytest
 from starlette.testclient import TestClient
 
-from relet.web.site import make_site
 from tests.problems.blocked_loops import block, call_hangs
 from tests.problems.incidents import LINE, report_block
 from tests.problems.situations import ORDERED, BusyShop
@@ -101,5 +100,5 @@ def test_why_tells_the_blocker_from_the_jobs_that_wait_for_it(shop: BusyShop):
 @pytest.mark.parametrize("page", ["/", "/workers", "/workers/test"])
 def test_dashboard_names_the_line(shop: BusyShop, page: str):
     call_hangs(shop, minutes=2)
-    with TestClient(make_site(shop.app, open_to_all=True).asgi) as client:
+    with TestClient(shop.app.dashboard(open_to_all=True)) as client:
         assert LINE in client.get(f"/admin/workers{page}").text

@@ -6,7 +6,6 @@ import re
 import pytest
 from starlette.testclient import TestClient
 
-from relet.web.site import make_site
 from tests.problems.incidents import Shop, queue_fails, stage_ten_problems
 from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server
 from tests.support.receiver import Receiver, status
@@ -37,7 +36,7 @@ def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_mos
     stage_ten_problems(shop)
     expected = [*EXPECTED, *failures(shop).values(), ("worker_lost:host-1", "warning"), ("dead_letters", "info")]
     problems = shop.problems()
-    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+    with TestClient(shop.app.dashboard(open_to_all=True)) as site:
         page = html.unescape(site.get("/admin/workers").text)
         findings = site.get("/api/v1/doctor").json()["findings"]
         metrics = site.get("/metrics").text.splitlines()
@@ -102,5 +101,5 @@ def test_every_alert_channel_is_notified_once_when_each_problem_begins_and_ends(
 
 def test_dashboard_shows_a_queue_whose_jobs_keep_failing_as_failing(shop: Shop):
     queue_fails(shop)
-    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+    with TestClient(shop.app.dashboard(open_to_all=True)) as site:
         assert re.findall(r"<b>sms</b>.*?</span> (\w+)", site.get("/admin/workers").text) == ["failing"]

@@ -6,9 +6,9 @@ from collections.abc import Callable
 import pytest
 
 from relet import AsyncFlow, Context, Flow, Reject
-from relet.work.flows.check import check
 from tests.rolling_deploy.releases import Release
 from tests.store.beds import Bed
+from tests.support.flow_check import check_flows
 from tests.support.units import DAY, HOUR
 from tests.work.flows.conftest import one_engine
 
@@ -104,8 +104,8 @@ def test_finished_step_is_not_repeated(shop, method, is_from_earlier_release):
     if is_from_earlier_release:
         shop.forget_naming()
     shop.deploy("charge_card", body)
-    (checked,) = check(shop.release.app)
-    assert (checked.ok, checked.unasked, checked.goes_on) == (True, (), ())
+    (checked,) = check_flows(shop.release.app)
+    assert (checked.ok, checked.unused, checked.next_steps) == (True, (), ())
     assert [line.replace("start:", "") for line in checked.renamed] == ["charge (now charge_card)"]
     shop.finish()
     assert shop.amounts == [1, 2]
@@ -156,7 +156,7 @@ def test_check_fails_if_a_step_of_an_earlier_release_cannot_be_told_from_a_named
     shop.begin()
     shop.forget_naming()
     shop.deploy("charge_card", lambda flow, charge: flow.step(charge.call(1)), "billing.take_payment")
-    (checked,) = check(shop.release.app)
+    (checked,) = check_flows(shop.release.app)
     assert not checked.ok
     assert (
         checked.replaced == ("charge (replaced by charge_card)",) if is_open else checked.inserted == ("charge_card",)

@@ -136,6 +136,10 @@ class Worker:
         """Settle the claim as a failed attempt."""
         return self.end(claim, Ended.FAILURE, error=error)
 
+    def release(self, claim: Claim) -> SettleAnswer:
+        """Give the job back without counting an attempt."""
+        return self.end(claim, Ended.RELEASE)
+
     def bury(self, claim: Claim, error: str = "broken") -> SettleAnswer:
         """Reject the job, which moves it to the dead letters without a retry."""
         return self.end(claim, Ended.REJECT, error=error)

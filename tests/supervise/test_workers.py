@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from relet import App, Job
-from relet.supervise.control import Reload
 from tests.support.up import ColdUp, Up, alive, free_port
 from tests.support.waiting import until
 from tests.work.timing import SHORT_LEASE
@@ -159,7 +158,7 @@ def test_reload_loses_no_job_repeats_no_job_and_drops_no_request(up: Up, app: Ap
     visitor = Thread(target=visit)
     visitor.start()
     try:
-        answer = up.ask(Reload())
+        answer = up.reload()
         until(lambda: len(answers) > 20)
         assert visitor.is_alive(), "no request has failed"
     finally:
@@ -180,7 +179,7 @@ def test_reload_loses_no_job_repeats_no_job_and_drops_no_request(up: Up, app: Ap
 def test_reload_stops_at_first_worker_that_fails_to_start(up: Up, app: App, programs: dict[str, Any]) -> None:
     before = {name: slot.pid for name, slot in up.slots().items()}
     up.configure({**programs, "primary": {**WORKER, "app": "no_such_module"}})
-    answer = up.ask(Reload(("primary", "backup")))
+    answer = up.reload("primary", "backup")
     assert not answer.good
     assert "backup not reloaded" in answer.said
     assert {name: slot.pid for name, slot in up.slots().items()} == before
@@ -190,7 +189,7 @@ def test_reload_stops_at_first_worker_that_fails_to_start(up: Up, app: App, prog
 def test_reload_with_invalid_config_changes_nothing(up: Up, programs: dict[str, Any]) -> None:
     before = {name: slot.pid for name, slot in up.slots().items()}
     up.configure({**programs, "primary": {"max_memroy_restart": "1G"}})
-    answer = up.ask(Reload())
+    answer = up.reload()
     assert not answer.good
     assert "Did you mean max_memory_restart?" in answer.said
     assert {name: slot.pid for name, slot in up.slots().items()} == before

@@ -16,7 +16,7 @@ from typing import Any, Self
 import psutil
 
 from relet.records.slots import SlotInfo
-from relet.supervise.control import Answer, AskStatus, Request, call_supervisor
+from relet.supervise.control import Answer, AskStatus, Reload, Request, call_supervisor
 from relet.supervise.state_dir import FOLDER, StateDirectory
 from tests.support import warm
 from tests.support.waiting import until
@@ -71,6 +71,10 @@ class Up:
     def ask(self, request: Request) -> Answer:
         until(self.place.answers, 60)
         return call_supervisor(self.place, request)
+
+    def reload(self, *names: str) -> Answer:
+        """Reload these programs, or all of them, and return the supervisor's answer."""
+        return self.ask(Reload(names))
 
     def slots(self) -> dict[str, SlotInfo]:
         """Return the state of each slot, by name."""

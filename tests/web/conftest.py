@@ -8,7 +8,6 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.operations.tokens import IssuedToken, make_token
-from relet.web.site import make_site
 from relet.web.visitor import Role
 from tests.support.time_limits import generous_time_limits
 
@@ -42,14 +41,14 @@ def app(shared_url: str) -> Iterator[App]:
 @pytest.fixture
 def open_site(app: App) -> Iterator[TestClient]:
     """Yield a non-browser client of a site that requires no sign-in, as on loopback."""
-    with TestClient(make_site(app, open_to_all=True).asgi, base_url=ROOT, raise_server_exceptions=False) as client:
+    with TestClient(app.dashboard(open_to_all=True), base_url=ROOT, raise_server_exceptions=False) as client:
         yield client
 
 
 @pytest.fixture
 def closed_site(app: App) -> Iterator[TestClient]:
     """Yield a client of a site that requires sign-in."""
-    with TestClient(make_site(app).asgi, base_url=ROOT, raise_server_exceptions=False) as client:
+    with TestClient(app.dashboard(), base_url=ROOT, raise_server_exceptions=False) as client:
         yield client
 
 

@@ -6,7 +6,6 @@ from contextlib import closing
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.web.site import make_site
 from tests.support.proxy import PostgresProxy
 
 
@@ -24,7 +23,7 @@ def test_cluster_health_hides_addresses_from_unauthenticated_callers(
 
 
 def test_cluster_health_endpoint_reports_unhealthy_when_the_database_is_unreachable(pg_url: str):
-    with PostgresProxy(pg_url) as proxy, closing(App(proxy.url)) as app, TestClient(make_site(app).asgi) as site:
+    with PostgresProxy(pg_url) as proxy, closing(App(proxy.url)) as app, TestClient(app.dashboard()) as site:
         proxy.refuse()
         answer = site.get("/cluster/health", headers={"authorization": "Bearer unknown"})
 

@@ -8,13 +8,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.formats.moment import from_at
-from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the `bed` and `store` fixtures
 from tests.store.contract.test_costs import cost_updates
 from tests.store.helpers import Worker, put_new
-from tests.support.units import DAY, HOUR
+from tests.support.units import DAY, HOUR, as_datetime
 
 pytestmark = pytest.mark.parametrize("engine", ["file"])
 
@@ -22,13 +20,13 @@ PAGE = "/admin/workers/costs"
 
 
 @pytest.fixture
-def app(bed: Bed, store: Store) -> Iterator[App]:
+def app(bed: Bed, store) -> Iterator[App]:
     bed.advance(DAY - store.now() % DAY)  # Start at midnight in UTC.
     with App(bed.url, clock=bed.clock) as app:
         yield app
 
 
-def spend(store: Store, amount: str, model: str = "small", **usage: str) -> None:
+def spend(store, amount: str, model: str = "small", **usage: str) -> None:
     """Run a job that reports this amount."""
     put_new(store)
     worker = Worker(store)
@@ -46,7 +44,7 @@ def table(page: str, title: str) -> list[list[str]]:
 
 @pytest.mark.parametrize(("since", "total"), [("24h", "$1.00"), ("7d", "$3.00"), ("30d", "$7.00"), ("90d", "$7.00")])
 def test_costs_page_sums_the_selected_period_and_falls_back_to_30_days(
-    bed: Bed, store: Store, open_site: TestClient, since: str, total: str
+    bed: Bed, store, open_site: TestClient, since: str, total: str
 ):
     for amount, days in (("8", 30), ("4", 10), ("2", 3), ("1", 0)):
         spend(store, amount)
@@ -56,7 +54,7 @@ def test_costs_page_sums_the_selected_period_and_falls_back_to_30_days(
     assert table(page, "By model")[1:] == [["small", total]]
 
 
-def test_chart_of_the_last_24_hours_has_a_column_for_each_hour(bed: Bed, store: Store, open_site: TestClient):
+def test_chart_of_the_last_24_hours_has_a_column_for_each_hour(bed: Bed, store, open_site: TestClient):
     for amount, hours in (("9", 2), ("1", 0), ("2", 3), ("4", 19)):
         spend(store, amount)
         bed.advance(hours * HOUR)
@@ -66,7 +64,7 @@ def test_chart_of_the_last_24_hours_has_a_column_for_each_hour(bed: Bed, store: 
 
 @pytest.mark.parametrize(("models", "last"), [(5, ("m1", "$1.00")), (7, ("others", "$6.00"))])
 def test_chart_combines_the_cheapest_models_only_if_there_are_more_than_five(
-    store: Store, open_site: TestClient, models: int, last: tuple[str, str]
+    store, open_site: TestClient, models: int, last: tuple[str, str]
 ):
     for n in range(1, models + 1):
         spend(store, str(n), f"m{n}")
@@ -74,7 +72,7 @@ def test_chart_combines_the_cheapest_models_only_if_there_are_more_than_five(
     assert series == [*((f"m{n}", f"${n}.00") for n in range(models, models - 4, -1)), last]
 
 
-def test_models_are_ranked_by_money_and_a_model_without_a_price_comes_last(store: Store, open_site: TestClient):
+def test_models_are_ranked_by_money_and_a_model_without_a_price_comes_last(store, open_site: TestClient):
     spend(store, "900", "local", unit="tokens", kind="input_tokens")
     spend(store, "1", "cheap")
     spend(store, "5", "large")
@@ -85,7 +83,7 @@ def test_models_are_ranked_by_money_and_a_model_without_a_price_comes_last(store
 
 
 def test_costs_page_hides_budgets_from_a_token_that_may_only_read_costs(
-    store: Store, closed_site: TestClient, bearer: Callable[..., dict[str, str]]
+    store, closed_site: TestClient, bearer: Callable[..., dict[str, str]]
 ):
     budget = {"amount": "8 USD/day", "queue": "default"}
     assert closed_site.put("/api/v1/budgets/research", json=budget, headers=bearer("admin")).is_success
@@ -95,8 +93,8 @@ def test_costs_page_hides_budgets_from_a_token_that_may_only_read_costs(
     assert ("$2.00" in limited, "research" in limited) == (True, False)
 
 
-def test_recent_costs_grouped_by_day_are_not_split_into_hours(bed: Bed, store: Store, app: App):
-    midnight = from_at(store.now())
+def test_recent_costs_grouped_by_day_are_not_split_into_hours(bed: Bed, store, app: App):
+    midnight = as_datetime(store.now())
     for amount in ("1", "2"):
         bed.advance(3 * HOUR)
         spend(store, amount)
@@ -108,7 +106,7 @@ def test_recent_costs_grouped_by_day_are_not_split_into_hours(bed: Bed, store: S
     [({"since": 7 * 3600}, 6), ({"since": "36000d"}, 7)],
 )
 def test_cost_report_accepts_numeric_periods_and_very_long_periods(
-    bed: Bed, store: Store, app: App, period: dict[str, object], total: int
+    bed: Bed, store, app: App, period: dict[str, object], total: int
 ):
     for amount in ("1", "2", "4"):
         spend(store, amount)

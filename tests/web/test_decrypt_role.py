@@ -9,8 +9,8 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.cli import main
-from relet.settings import Settings
+from tests.support.apps import app_with
+from tests.support.commands import run_command
 
 API = "/api/v1"
 KEY = "k" * 43
@@ -27,8 +27,7 @@ def serve(shared_url: str) -> Iterator[Serve]:
     with ExitStack() as stack:
 
         def make(decrypt_role: str, keys: str = KEY, *, open_to_all: bool = False) -> tuple[App, TestClient]:
-            settings = Settings.load({"url": shared_url, "keys": keys, "decrypt_role": decrypt_role})
-            app = stack.enter_context(App(settings=settings))
+            app = stack.enter_context(app_with(shared_url, keys=keys, decrypt_role=decrypt_role))
 
             def resize(path: str) -> None: ...
 
@@ -116,7 +115,7 @@ def test_missing_token_error_suggests_a_command_that_creates_a_working_token(
     monkeypatch.setenv("RELET_KEYS", KEY)
     monkeypatch.setenv("RELET_DECRYPT_ROLE", "nobody")
     command = refusal.json()["detail"].rpartition(": relet ")[2].replace("QUEUE", "images")
-    assert main([*shlex.split(command), "--url", app.url]) == 0
+    assert run_command(*shlex.split(command), "--url", app.url) == 0
     assert take_job(site, {"authorization": f"Bearer {capsys.readouterr().out.strip()}"}) == SECRET
 
 

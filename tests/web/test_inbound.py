@@ -13,7 +13,6 @@ from starlette.testclient import TestClient
 
 from relet import App, Received
 from relet.errors import DefinitionError
-from relet.web.site import make_site
 from tests.app.work import work_off
 
 SECRET = "whsec_" + base64.b64encode(b"k" * 32).decode()
@@ -42,7 +41,7 @@ def hooked(app: App) -> App:
 
 @pytest.fixture
 def site(hooked: App) -> Iterator[TestClient]:
-    with TestClient(make_site(hooked).asgi, raise_server_exceptions=False) as client:
+    with TestClient(hooked.dashboard(), raise_server_exceptions=False) as client:
         yield client
 
 
@@ -157,7 +156,7 @@ def test_stripe_and_slack_signatures_are_verified_with_the_secret_exactly_as_giv
         return f"{event.id} {event.type}"
 
     body = f'{{"{name}": "evt_1", "type": "charge.succeeded"}}'.encode()
-    with TestClient(make_site(app).asgi) as site:
+    with TestClient(app.dashboard()) as site:
         first = site.post("/hooks/them", content=body, headers=signs(secret, body)).json()
         again = site.post(
             "/hooks/them", content=body + b" ", headers=signs(secret, body + b" ", 9)
@@ -172,7 +171,7 @@ def test_stripe_and_slack_signatures_are_verified_with_the_secret_exactly_as_giv
 def test_slack_url_verification_challenge_is_answered(app: App):
     app.inbound("slack", secret=PLAIN)(lambda event: None)
     body = b'{"type": "url_verification", "challenge": "3eZbrw1a"}'
-    with TestClient(make_site(app).asgi) as site:
+    with TestClient(app.dashboard()) as site:
         assert site.post("/hooks/slack", content=body, headers=slack_headers(PLAIN, body)).json() == {
             "challenge": "3eZbrw1a"
         }
@@ -196,7 +195,7 @@ def test_github_webhooks_can_be_deduplicated_by_delivery_id(app: App):
 
     body = b"payload=%7B%22ref%22%3A+%22main%22%7D"
     form = {"content-type": "application/x-www-form-urlencoded", "x-hub-signature-256": f"sha256={hmac_hex(body)}"}
-    with TestClient(make_site(app).asgi) as site:
+    with TestClient(app.dashboard()) as site:
         made = [
             site.post("/hooks/github", content=body, headers={**form, "x-github-delivery": delivery}).json()["created"]
             for delivery in ("a", "b", "a")
@@ -241,7 +240,7 @@ def test_unprefixed_webhook_secret_may_be_base64_or_plain_text(app: App):
     def received(event: Received) -> None: ...
 
     as_text = base64.b64encode(bare.encode()).decode()
-    with TestClient(make_site(app).asgi) as site:
+    with TestClient(app.dashboard()) as site:
         answers = [
             site.post("/hooks/bare", content=BODY, headers=signed(f"msg_{number}", secret=secret)).status_code
             for number, secret in enumerate((bare, as_text, OLD_SECRET))
@@ -278,7 +277,7 @@ def post_plain(site: TestClient, body: bytes) -> Any:
 @pytest.mark.parametrize("options", [{}, {"debounce": "1m"}], ids=["unique", "debounce"])
 def test_event_whose_unique_key_is_taken_is_answered_with_the_existing_job(app: App, options: dict[str, Any]):
     declare_crm(app, unique="lead:{event.data.lead}", **options)
-    with TestClient(make_site(app).asgi) as site:
+    with TestClient(app.dashboard()) as site:
         post_plain(site, b'{"lead": 7, "n": 1}')
         answers = [post_plain(site, b'{"lead": 7, "n": 2}') for _ in range(2)]
 

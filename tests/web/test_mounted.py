@@ -10,7 +10,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.web.site import make_site
 from tests.support import warm
 from tests.web.conftest import ROOT
 
@@ -47,8 +46,8 @@ def test_server_that_embeds_the_dashboard_shuts_down_promptly_while_an_event_str
 
 
 def test_web_app_can_be_started_again_after_it_was_shut_down(app: App):
-    site = make_site(app, open_to_all=True)
+    site = app.dashboard(open_to_all=True)
     for _ in range(2):
-        with TestClient(site.asgi, base_url=ROOT) as client:
+        with TestClient(site, base_url=ROOT) as client:
             assert client.get("/readyz").status_code == 200
             assert client.get("/api/v1/queues").status_code == 200

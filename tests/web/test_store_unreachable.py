@@ -6,7 +6,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.web.site import make_site
 from tests.web.conftest import ROOT
 
 URL = "postgresql://ann:geheim@127.0.0.1:1/internal"
@@ -15,7 +14,7 @@ URL = "postgresql://ann:geheim@127.0.0.1:1/internal"
 @pytest.fixture(params=[True, False], ids=["open", "closed"])
 def site(request: pytest.FixtureRequest) -> Iterator[tuple[TestClient, bool]]:
     """Yield a client of a site whose store is unreachable, and whether sign-in is disabled."""
-    asgi = make_site(App(URL), open_to_all=request.param).asgi
+    asgi = App(URL).dashboard(open_to_all=request.param)
     with TestClient(asgi, base_url=ROOT, raise_server_exceptions=False) as client:
         yield client, request.param
 

@@ -4,16 +4,14 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.rules.monitoring.health import Rules
 from tests.support.waiting import until
+from tests.support.worker_steps import record_health
 
 
 def test_uptime_report_flags_a_queue_that_has_no_worker(app: App, open_site: TestClient) -> None:
     assert open_site.get("/api/v1/uptime").json() == {"objective": 99.9, "queues": [], "together": None}
     app.task(name="one", queue="mail")(print).enqueue()
-    with app._shared_store.use() as store:
-        store.record_depths(0)
-        store.evaluate_health(Rules())
+    record_health(app)
     found = open_site.get("/api/v1/uptime", params={"objective": 99.5}).json()
     assert found["objective"] == 99.5
     (queue,) = found["queues"]

@@ -6,7 +6,7 @@ Secrets in quoted reasons must be redacted.
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.rules.limits.limits import QueueRule
+from tests.support.worker_steps import write_declarations
 
 API = "/api/v1"
 
@@ -40,8 +40,10 @@ def test_api_can_remove_tenant_weights_and_queue_limits(app: App, open_site: Tes
     assert [(one["tenant"], one["weight"]) for one in shared["shares"]] == [("acme", 3)]
     assert open_site.post(f"{API}/queues/mail/unshare", json={"tenant": "acme"}).json() == {"shares": []}
     open_site.post(f"{API}/queues/mail/limit", json={"concurrency": 3})
-    with app._shared_store.use() as store:
-        assert open_site.post(f"{API}/queues/mail/unlimit", json={}).json()["limit"] is None
-        assert store.declare_queue_limits({"mail": QueueRule(2)}, "code") == 0, "the operator's override wins"
-        assert open_site.post(f"{API}/queues/mail/unlimit", json={"forget": True}).json()["limit"] is None
-        assert store.declare_queue_limits({"mail": QueueRule(2)}, "code") == 1
+    app.queue("mail", concurrency=2)
+    assert open_site.post(f"{API}/queues/mail/unlimit", json={}).json()["limit"] is None
+    write_declarations(app)
+    assert app.queues["mail"].status().concurrency is None, "the operator's override wins"
+    assert open_site.post(f"{API}/queues/mail/unlimit", json={"forget": True}).json()["limit"] is None
+    write_declarations(app)
+    assert app.queues["mail"].status().concurrency == 2

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.store.open import open_store
-from relet.store.port.store import Store
+from relet import App
 from tests.support.waiting import until
 from tests.work.worker_pair import Pair
 
@@ -45,7 +44,7 @@ def run_with_kills(pair: Pair, rng: random.Random) -> None:
         time.sleep(1)
 
 
-def assert_no_overlap(store: Store) -> None:
+def assert_no_overlap(store) -> None:
     """Assert, from the attempts in the store, that runs of the two routines never overlapped and have all finished."""
     runs = [
         (attempt.started_at, attempt.ended_at, name)
@@ -65,7 +64,7 @@ def test_mutually_exclusive_scheduled_tasks_never_overlap_while_workers_are_kill
     shared_url: str, tmp_path: Path
 ) -> None:
     run_with_kills(Pair(tmp_path, "blocking", CODE, shared_url), random.Random(5))
-    store = open_store(shared_url)
+    store = App(shared_url).open_store()
     try:
         assert_no_overlap(store)
     finally:

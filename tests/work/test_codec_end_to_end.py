@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from relet import App, Retry
-from relet.cli import main
 from relet.errors import JobFailed
 from tests.codec.test_roundtrip import Cat, Pet
+from tests.support.commands import run_command
 
 Columns = dict[str, Decimal]
 
@@ -53,7 +53,7 @@ def test_job_arguments_keep_their_dict_order_and_exact_decimal_digits(app: App, 
             job.result("45s")
     app.dead.retry(by_python.id, patch={"columns": columns})
     edit = '{"columns": {"zz": "1.10", "a": "1E+3"}}'
-    assert main(["dead", "retry", str(by_command.id), "--args", edit, "--url", shared_url]) == 0
+    assert run_command("dead", "retry", str(by_command.id), "--args", edit, "--url", shared_url) == 0
     fired = app.schedules.upsert("yearly", table.call(columns), cron="0 0 1 1 *").trigger()
     for job in (table.enqueue(columns), app.job(fired, table), by_python, by_command):
         assert repr(job.result("45s")) == repr(columns)

@@ -14,8 +14,7 @@ import apsw
 import psycopg
 import pytest
 
-from relet.store.open import open_store
-from relet.store.port.rows import DeadFilter
+from relet import App
 from tests.crash.harness import RawDatabase
 from tests.store.invariants import check_invariants
 from tests.support.waiting import until
@@ -85,7 +84,7 @@ def counted(names: Sequence[tuple[str]]) -> list[str]:
 def test_dependent_jobs_and_batch_jobs_take_effect_exactly_once_while_workers_are_killed(
     shared_url: str, tmp_path: Path
 ) -> None:
-    store = open_store(shared_url)
+    store = App(shared_url).open_store()
     try:
         ledger(shared_url, "create table ledger (name text)")
         pair, db = Pair(tmp_path, "bonds", CODE, shared_url, "--slots", "4"), RawDatabase(shared_url)
@@ -97,7 +96,8 @@ def test_dependent_jobs_and_batch_jobs_take_effect_exactly_once_while_workers_ar
         (batch,) = store.insights.batches()
         assert (batch.total, batch.open, batch.succeeded) == (52, 0, 52)
         assert rows(db, "relet.waiting") == rows(db, "relet.ready") == []
-        assert store.insights.dead(DeadFilter()) == []
+        with App(shared_url) as app:
+            assert app.dead.list() == []
         assert db.rows("select 1 from relet.attempt where outcome = 'lost'"), "no worker was killed during a job"
         assert db.rows("select count(*) from relet.finished where outcome = 'cancelled'") == [(1,)], "on_failure"
         check_invariants(db)  # type: ignore[arg-type]  it asks for rows only

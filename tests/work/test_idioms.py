@@ -11,9 +11,9 @@ import pytest
 
 from relet import Job
 from relet.errors import JobFailed
-from relet.settings import Settings
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT
+from tests.support.apps import configure
 from tests.work import idioms
 from tests.work.idioms import IDIOMS, Fails, Limit
 
@@ -38,7 +38,7 @@ def test_everyday_idioms_work_in_jobs_as_in_a_direct_call(tmp_path: Path, shared
     direct = json.loads((tmp_path / "direct.json").read_text())
     outcomes = {(name, "direct"): direct[name] for name in IDIOMS}
 
-    idioms.app.settings = Settings.load(code={"url": shared_url}, env={}, cwd=tmp_path)
+    configure(idioms.app, url=shared_url, cwd=tmp_path)
     with idioms.app as app:
         jobs = {
             (name, executor): [task.enqueue(name) for _ in range(idiom.calls)][-1]

@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 
 from relet import App, Context, Limit, RetryLater, Snooze, State
-from relet.settings import Settings
 from relet.testing import relet_test
+from tests.support.apps import configure
 from tests.support.waiting import WAIT_SECONDS, until
 
 LIMITS = pytest.mark.parametrize("kind", ["queue", "keyed"])
@@ -15,7 +15,7 @@ LIMITS = pytest.mark.parametrize("kind", ["queue", "keyed"])
 @pytest.fixture
 def app(shared_url, tmp_path):
     with closing(App()) as app:
-        app.settings = Settings.load(code={"url": shared_url, "lock_dir": str(tmp_path)}, env={}, cwd=tmp_path)
+        configure(app, url=shared_url, lock_dir=str(tmp_path), cwd=tmp_path)
         yield app
 
 

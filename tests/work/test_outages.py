@@ -8,13 +8,12 @@ from pathlib import Path
 import apsw
 import pytest
 
-from relet import State
+from relet import App, State
 from relet.errors import StoreError
-from relet.maintain.downtime import REFUSED
-from relet.store.open import open_store
-from relet.store.postgres.open import migrate_postgres
+from tests.support.commands import migrate
 from tests.support.postgres import PostgresServer
 from tests.support.proxy import BACKEND, PostgresProxy
+from tests.support.stored_values import REFUSED
 from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
@@ -25,7 +24,7 @@ from tests.work.conftest import Sandbox, _open
 def own_sandbox(own_pg: PostgresServer, tmp_path: Path) -> Iterator[Sandbox]:
     """Provide the test app on a PostgreSQL server that only this test uses."""
     url = own_pg.url(own_pg.create_database())
-    migrate_postgres(url)
+    migrate(url)
     yield from _open(url, tmp_path)
 
 
@@ -264,7 +263,7 @@ def test_worker_with_a_grace_stops_a_job_that_was_taken_during_its_outage(
     job = tasks.nap.enqueue(sandbox.ledger, 600, 0)
     until(sandbox.lines)
     proxy.refuse()
-    with closing(open_store(migrated_pg_url)) as store:
+    with closing(App(migrated_pg_url).open_store()) as store:
         until(store.reclaim_expired)
     assert not sandbox.emitted("lease.lost")
 

@@ -13,7 +13,6 @@ import psutil
 import pytest
 
 from relet import State
-from relet.store.port.rows import DeadFilter
 from tests.support import warm
 from tests.support.freezing import freeze_process
 from tests.support.waiting import WAIT_SECONDS, until
@@ -167,7 +166,7 @@ def test_only_the_job_that_keeps_crashing_workers_becomes_a_dead_letter(any_sand
     assert [job.result("45s") for job in bystanders] == ["rested"] * 8
     row = any_sandbox.row(poison)
     assert (row.state, row.crashes, row.attempt) == (State.DEAD, 3, 0)
-    (dead,) = any_sandbox.store.insights.dead(DeadFilter())
+    (dead,) = tasks.app.dead.list()
     assert (dead.reason, dead.error) == ("poison", "its process was killed by signal 9 (SIGKILL; out of memory?)")
     assert all((r.attempt, r.crashes) == (0, 0) for r in map(any_sandbox.row, bystanders))
 

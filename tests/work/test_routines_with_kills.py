@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.store.open import open_store
-from relet.store.port.store import Store
+from relet import App
 from tests.support.units import SECOND
 from tests.support.waiting import until
 from tests.work.worker_pair import Pair
@@ -25,7 +24,7 @@ def tick() -> None:
 KILLS, RUN_S = 6, 8
 
 
-def run_with_kills(pair: Pair, store: Store, rng: random.Random) -> None:
+def run_with_kills(pair: Pair, store, rng: random.Random) -> None:
     """Kill and replace one of two workers at random intervals, then wait until the routine has fired often enough."""
     with pair:
         until(pair.ledger.exists)
@@ -35,7 +34,7 @@ def run_with_kills(pair: Pair, store: Store, rng: random.Random) -> None:
         until(lambda: len(store.insights.firings("tick", None, 500)) >= RUN_S)
 
 
-def assert_each_due_time_fired_once(store: Store, ledger: Path) -> None:
+def assert_each_due_time_fired_once(store, ledger: Path) -> None:
     """Assert that every due time has exactly one run, or a recorded reason for having none."""
     firings = store.insights.firings("tick", None, 500)
     dues = [firing.due_at for firing in reversed(firings)]
@@ -51,7 +50,7 @@ def test_scheduled_task_is_never_skipped_or_triggered_twice_while_workers_are_ki
     shared_url: str, tmp_path: Path
 ) -> None:
     pair = Pair(tmp_path, "ticking", CODE, shared_url)
-    store = open_store(shared_url)
+    store = App(shared_url).open_store()
     try:
         run_with_kills(pair, store, random.Random(11))
         assert_each_due_time_fired_once(store, pair.ledger)

@@ -10,11 +10,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from relet import Job
-from relet.app.tasks.task import AnyTask
+from relet import Job, Task
 from relet.errors import JobFailed
-from relet.settings import Settings
 from tests.contrib.programs import Folder
+from tests.support.apps import configure
 from tests.support.sqlite import put_database
 from tests.support.up import Up, alive, python
 from tests.support.waiting import WAIT_SECONDS, until
@@ -55,7 +54,7 @@ class Service(Folder):
 
     def __init__(self, path: Path, url: str) -> None:
         super().__init__(path, RELET_URL=url, PYTHONPATH=ROOT)
-        tasks.app.settings = Settings.load(code={"url": url}, env={}, cwd=path)
+        configure(tasks.app, url=url, cwd=path)
 
     def worker(self, *flags: str, **variables: str) -> AbstractContextManager[subprocess.Popen[bytes]]:
         self.variables |= variables
@@ -78,7 +77,7 @@ def any_service(tmp_path: Path, shared_url: str) -> Iterator[Service]:
     tasks.app.close()
 
 
-def results(*of: AnyTask) -> list[object]:
+def results(*of: Task) -> list[object]:
     jobs = [task.enqueue() for task in of]
     return [job.result(WAIT_SECONDS) for job in jobs]
 

@@ -14,8 +14,6 @@ import pytest
 from relet import App, Breaker, BreakerOpen, RetryLater, Snooze
 from relet.clock import ManualClock
 from relet.errors import DefinitionError, NotFound, StoreUnavailable, UsageError
-from relet.rules.limits.breaker import BreakerState
-from relet.rules.limits.limits import rule_of
 from relet.testing import relet_test
 from tests.support.sqlite import put_database
 from tests.support.units import SECOND
@@ -56,7 +54,7 @@ def test_breaker_opens_after_consecutive_failures_and_then_rejects_calls_without
 
     assert not began
     status = app.breakers["stripe"].status()
-    assert (status.state, status.trips, status.last_error) == (BreakerState.OPEN, 1, "OSError: down")
+    assert (status.state, status.trips, status.last_error) == ("open", 1, "OSError: down")
     assert status.probe_at is not None
     assert turned_away.value.until >= status.probe_at
     assert turned_away.value.breaker == "stripe"
@@ -78,7 +76,7 @@ def test_breaker_counts_an_explicit_retry_request_as_a_failure(app: App):
     for _ in range(2):
         with suppress(RetryLater), app.breaker("stripe", RULE):
             raise RetryLater(1)
-    assert app.breakers["stripe"].status().state is BreakerState.OPEN
+    assert app.breakers["stripe"].status().state == "open"
 
 
 def test_breaker_state_is_shared_between_apps_on_same_store(app: App, clock: ManualClock):
@@ -86,7 +84,7 @@ def test_breaker_state_is_shared_between_apps_on_same_store(app: App, clock: Man
     app.breakers["stripe"].status()
     other = App(app.url, clock=clock)
     fail(other)
-    assert other.breakers["stripe"].status().state is BreakerState.OPEN
+    assert other.breakers["stripe"].status().state == "open"
     clock.advance(SECOND)
     with pytest.raises(BreakerOpen), app.breaker("stripe"):
         pass
@@ -97,7 +95,7 @@ def trip(app: App) -> None:
     """Open the breaker with two failures, and check that the store has recorded the change."""
     fail(app)
     fail(app)
-    assert app.breakers["stripe"].status().state is BreakerState.OPEN
+    assert app.breakers["stripe"].status().state == "open"
 
 
 def test_breaker_allows_one_trial_call_after_the_cooldown_and_closes_if_it_succeeds(app: App, clock: ManualClock):
@@ -107,7 +105,7 @@ def test_breaker_allows_one_trial_call_after_the_cooldown_and_closes_if_it_succe
         assert app.breakers["stripe"].status().probes_out == 1
         with pytest.raises(BreakerOpen), app.breaker("stripe"):
             pass
-    assert app.breakers["stripe"].status().state is BreakerState.CLOSED
+    assert app.breakers["stripe"].status().state == "closed"
     with app.breaker("stripe"):
         pass
 
@@ -119,7 +117,7 @@ def test_breaker_opens_again_when_the_trial_call_after_the_cooldown_fails(app: A
     assert app.breakers["stripe"].status().probes_out == 0
     fail(app)
     status = app.breakers["stripe"].status()
-    assert (status.state, status.trips, status.because) == (BreakerState.OPEN, 2, "a probe failed")
+    assert (status.state, status.trips, status.because) == ("open", 2, "a probe failed")
 
 
 def test_breaker_opens_and_closes_in_async_code(app: App, clock: ManualClock):
@@ -131,12 +129,12 @@ def test_breaker_opens_and_closes_in_async_code(app: App, clock: ManualClock):
     for _ in range(2):
         with pytest.raises(OSError, match="down"):
             asyncio.run(call(OSError("down")))
-    assert app.breakers["stripe"].status().state is BreakerState.OPEN
+    assert app.breakers["stripe"].status().state == "open"
     with pytest.raises(BreakerOpen):
         asyncio.run(call())
     clock.advance(10 * SECOND)
     asyncio.run(call())
-    assert app.breakers["stripe"].status().state is BreakerState.CLOSED
+    assert app.breakers["stripe"].status().state == "closed"
 
 
 def test_using_a_breaker_does_not_hang_while_the_caller_holds_the_database_write_lock(
@@ -149,7 +147,7 @@ def test_using_a_breaker_does_not_hang_while_the_caller_holds_the_database_write
         fail(app)
         with pytest.raises(BreakerOpen), app.breaker("stripe"):
             pass
-    assert app.breakers["stripe"].status().state is BreakerState.OPEN
+    assert app.breakers["stripe"].status().state == "open"
 
 
 def test_breaker_keeps_counting_locally_while_store_is_unavailable(
@@ -244,7 +242,12 @@ def test_giving_an_existing_queue_a_circuit_breaker_keeps_its_limits_and_tenant_
     app.queue("lead", shares={"gold": 4})
     app.queue("lead")
     app.queue("lead", rate="10/s")
-    assert app._declared_queue_limits == {"lead": rule_of(rate="10/s")}, "a later call replaces all limits of the queue"
+    declared_once = App(app.url)
+    declared_once.queue("lead", rate="10/s")
+    assert declared_once._declared_queue_limits["lead"].rates
+    assert app._declared_queue_limits == declared_once._declared_queue_limits, (
+        "a later call replaces all limits of the queue"
+    )
     assert app._declared_weights == {"lead": {"gold": 4}}
     app.queue("lead", breaker=RULE)
     assert app._declared_queue_limits["lead"].active

@@ -10,16 +10,10 @@ import pytest
 
 from relet import App, Context, Limit
 from relet.errors import NotFound, Refused, UsageError
-from relet.maintain.declarations import declare
 from relet.maintain.notifications import ReportBudgets
 from relet.testing import relet_test
 from tests.app.work import work_off
-
-
-def write_declarations(app: App) -> None:
-    """Write the app's declarations to the store, as a worker does when it starts."""
-    with app._shared_store.use() as store:
-        declare(store, app, app.settings)
+from tests.support.worker_steps import write_declarations
 
 
 def test_queue_is_paused_when_its_spending_budget_is_used_up(app: App) -> None:

@@ -7,10 +7,9 @@ from uuid import uuid4
 import pytest
 
 from relet import App, State, Task
-from relet.clock import Ids, SystemClock
 from relet.errors import NotFound, PayloadError, Refused, UniqueConflict, UsageError
-from relet.testing.manual_worker import ManualWorker
 from tests.app.work import work_off
+from tests.support.worker_steps import manual_worker_for
 
 
 @pytest.fixture
@@ -134,7 +133,7 @@ def test_queues_are_listed_and_empty_queue_has_status(app: App, add: Task[[int],
 
 def test_workers_can_be_listed_drained_and_stopped(app: App, add: Task[[int], int]) -> None:
     job = add.enqueue(1)
-    manual_worker = ManualWorker(app.open_store, Ids().session(), app.tasks, SystemClock(), 90_000_000, ("gpu=a100",))
+    manual_worker = manual_worker_for(app, offers=["gpu=a100"])
     assert manual_worker.claim(["add"]) is not None
     (worker,) = app.workers.list()
     assert (worker.name, worker.live, worker.held, worker.offers, worker.tasks) == (
@@ -153,7 +152,7 @@ def test_workers_can_be_listed_drained_and_stopped(app: App, add: Task[[int], in
 
 def test_recover_requeues_the_jobs_of_a_worker_whose_lease_has_expired(app: App, add: Task[[int], int]) -> None:
     job = add.enqueue(1)
-    manual_worker = ManualWorker(app.open_store, Ids().session(), app.tasks, SystemClock(), 90_000_000, ())
+    manual_worker = manual_worker_for(app)
     assert manual_worker.claim(["add"]) is not None
     manual_worker.lease_us = 1
     manual_worker.renew()

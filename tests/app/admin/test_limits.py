@@ -10,9 +10,8 @@ import pytest
 from relet import App, Context, Limit, RetryLater
 from relet.clock import ManualClock
 from relet.errors import DefinitionError, NotFound, UsageError
-from relet.formats.moment import from_at
 from relet.testing import relet_test
-from tests.support.units import SECOND
+from tests.support.units import SECOND, as_datetime
 from tests.support.waiting import until
 
 
@@ -279,7 +278,7 @@ def test_per_key_limit_that_was_paused_for_a_duration_resumes_when_the_time_is_u
         mail.pause("7", until="10s")
         (paused,) = mail.keys()
         assert paused.paused
-        assert paused.paused_until == from_at(clock.now() + 10 * SECOND)
+        assert paused.paused_until == as_datetime(clock.now() + 10 * SECOND)
         clock.advance(11 * SECOND)
         (over,) = mail.keys()
         assert (over.paused, over.paused_until) == (False, None)

@@ -10,7 +10,6 @@ from uuid import UUID
 import pytest
 
 from relet import App, Flow, Reject, Retry
-from relet.app.admin.routines import ScheduleHandle
 from relet.errors import DefinitionError, NotFound, PayloadError, Refused, UsageError
 from relet.testing import Harness, relet_test
 from tests.app.work import work_off
@@ -93,7 +92,7 @@ def test_schedule_enqueues_job_when_due_and_when_triggered(app: App, report: Any
 
 def test_invalid_schedule_is_rejected_with_helpful_message(t: Harness) -> None:
     schedules, report = t.app.schedules, t.app.tasks["report"]
-    refused: list[tuple[Callable[[], ScheduleHandle], type[Exception], str]] = [
+    refused: list[tuple[Callable[[], object], type[Exception], str]] = [
         (lambda: schedules.upsert("x", report_of(t)), UsageError, "either an interval or a cron expression"),
         (
             lambda: schedules.upsert("x", report.options(delay=3).call(1), every="1h"),

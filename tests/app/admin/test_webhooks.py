@@ -7,14 +7,14 @@ import pytest
 
 from relet import App
 from relet.errors import NotFound, Refused, UsageError
-from relet.settings import Settings
+from tests.support.apps import app_with
 
 URL = "https://example.com/hook"
 
 
 @pytest.fixture
 def app(shared_url: str) -> Iterator[App]:
-    with App(settings=Settings.load(code={"url": shared_url}, env={})) as made:
+    with app_with(shared_url) as made:
         yield made
 
 

@@ -8,7 +8,6 @@ import pytest
 
 from relet import App
 from relet.errors import UsageError
-from relet.job.job import NewJob
 from tests.support.units import SECOND
 
 NOON = datetime(2040, 1, 1, 12, tzinfo=UTC)
@@ -21,7 +20,7 @@ def app() -> Iterator[App]:
         yield app
 
 
-def job_with(app: App, task_options: dict[str, Any], *call_options: dict[str, Any]) -> NewJob:
+def job_with(app: App, task_options: dict[str, Any], *call_options: dict[str, Any]):
     """Build the job of a task with `task_options`, after one `.options(…)` call for each of `call_options`."""
 
     def work(n: int) -> None: ...

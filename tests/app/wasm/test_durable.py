@@ -4,10 +4,10 @@ import json
 from typing import Any
 
 import pytest
+from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Reject
 from relet.errors import DefinitionError, JobFailed, ModuleFailed
-from relet.records.record import to_output
 from tests.app.wasm.wat import SPIN, module, out, put, status
 
 IMPORTS = """(import "relet" "call" (func $call (param i32 i32 i32 i32) (result i32)))
@@ -134,7 +134,9 @@ def test_every_attempt_of_a_wasm_flow_sees_the_same_time_and_random_bytes(app, t
     first, second = ({attempt.error for attempt in job.attempts} for job in jobs)
     assert (len(first), len(first | second)) == (1, 2), first
     found = app.flows.show(jobs[0].id)
-    assert found.steps[0].result["secret"] not in str(to_output(found))
+    with TestClient(app.dashboard(open_to_all=True)) as site:
+        shown = site.get(f"/api/v1/jobs/{jobs[0].id}/steps").raise_for_status().text
+    assert found.steps[0].result["secret"] not in shown
 
 
 def test_wasm_flow_must_declare_a_flow_parameter(app, tmp_path):

@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from relet.job.job import Options
 from relet.records import BudgetInfo
-from relet.store.port.values import JobUpdates, JobUsage
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
-from tests.store.helpers import Worker, put_new
 
 
 def spend(shop: SampleStore, amount: str) -> None:
     """Record a cost of `amount` US dollars for a job in the default queue."""
-    put_new(shop.store)
-    worker = Worker(shop.store)
-    claim = worker.take()
-    worker.turn(updates=JobUpdates(usage=[JobUsage(claim.job_id, claim.epoch, 0, "cost", amount, "USD", None)]))
+    (claim,) = shop.run()
+    shop.report_usage(claim, ("cost", amount, "USD"))
 
 
 def test_operator_can_set_list_temporarily_lift_and_remove_a_spending_budget(cli: Cli, shop: SampleStore) -> None:
@@ -42,10 +37,8 @@ def test_operator_can_set_list_temporarily_lift_and_remove_a_spending_budget(cli
 
 def test_per_tenant_budget_shows_spending_by_tenant(cli: Cli, shop: SampleStore) -> None:
     cli("budgets", "set", "claude", "5 USD/month", "--limit", "llm", "--per", "tenant")
-    put_new(shop.store, options=Options(tags={"tenant": "acme"}))
-    worker = Worker(shop.store)
-    claim = worker.take()
-    worker.turn(updates=JobUpdates(usage=[JobUsage(claim.job_id, claim.epoch, 0, "cost", "1.5", "USD", None)]))
+    (claim,) = shop.run(tags={"tenant": "acme"})
+    shop.report_usage(claim, ("cost", "1.5", "USD"))
 
     assert "acme  $1.50, open" in cli("budgets", "show", "claude").out
     (key,) = cli("budgets", "show", "claude", "--json").json["keys"]

@@ -5,21 +5,15 @@ from __future__ import annotations
 import pytest
 
 from relet.records import Cost
-from relet.store.port.values import JobUpdates, JobUsage
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
-from tests.store.helpers import Worker, put_new
 
 
 def consume(shop: SampleStore) -> None:
-    put_new(shop.store, "t")
-    worker = Worker(shop.store)
-    claim = worker.take()
-    said = [
-        JobUsage(claim.job_id, claim.epoch, 0, "cost", "0.0125", "USD", '{"model": "haiku"}'),
-        JobUsage(claim.job_id, claim.epoch, 1, "output_tokens", "2500", "tokens", '{"model": "haiku"}'),
-    ]
-    worker.turn(updates=JobUpdates(usage=said))
+    (claim,) = shop.run(task="t")
+    shop.report_usage(
+        claim, ("cost", "0.0125", "USD"), ("output_tokens", "2500", "tokens"), details='{"model": "haiku"}'
+    )
 
 
 def test_costs_are_grouped_and_filtered_by_task_model_and_time(cli: Cli, shop: SampleStore) -> None:

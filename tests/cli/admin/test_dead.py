@@ -111,11 +111,9 @@ def test_retry_by_filter_shows_count_and_requires_confirmation(cli: Cli, shop: S
 
 
 def test_dead_job_cannot_be_retried_while_another_job_has_its_unique_key(cli: Cli, shop: SampleStore) -> None:
-    from relet.job.job import Options
 
-    key = Options(unique="order:7")
-    job_id = shop.die(options=key)
-    holder = shop.add(options=key)[0]
+    job_id = shop.die(unique="order:7")
+    holder = shop.add(unique="order:7")[0]
     ran = cli("dead", "retry", text(job_id))
     assert ran.status == 4
     assert text(holder) in ran.out

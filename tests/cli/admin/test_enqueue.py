@@ -10,7 +10,6 @@ import pytest
 
 from relet import State
 from relet.records import EnqueuedJob
-from relet.store.port.rows import JobFilter
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
 
@@ -187,8 +186,8 @@ def test_waiting_for_the_result_times_out_with_status_124_when_no_worker_is_runn
 
 def test_wait_timeout_does_not_become_the_timeout_of_the_job(cli: Cli, shop: SampleStore) -> None:
     assert cli("enqueue", "greet", "x", "--max-attempts", "2", "--wait", "--timeout", "0.01").status == 124
-    (job,) = shop.store.insights.jobs(JobFilter())
-    assert job.options == '{"max_attempts":2}'
+    (job,) = cli("jobs", "ls", "--json").json["jobs"]
+    assert shop.store.insights.job(UUID(job["id"]).bytes).options == '{"max_attempts":2}'
 
 
 def test_run_executes_task_in_process_and_prints_result(cli: Cli, shop: SampleStore) -> None:

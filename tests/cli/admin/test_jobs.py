@@ -7,7 +7,6 @@ import json
 import pytest
 
 from relet import App, State
-from relet.job.outcome import Ended
 from relet.records import AttemptInfo, BondInfo, Change, JobInfo
 from tests.cli.conftest import Cli, SampleStore, text
 from tests.cli.schema_check import conforms
@@ -212,8 +211,7 @@ def test_jobs_rm_command_refuses_to_delete_pending_and_dead_jobs(cli: Cli, shop:
 
 @pytest.mark.slow
 def test_secrets_in_arguments_results_and_errors_are_hidden(cli: Cli, shop: SampleStore) -> None:
-    claim = shop.run(args='{"user": "ann", "password": "geheim-1"}')[0]
-    job_id = shop.end(claim, State.SUCCEEDED, Ended.SUCCESS, result='{"api_key": "geheim-2"}')
+    job_id = shop.succeed('{"api_key": "geheim-2"}', args='{"user": "ann", "password": "geheim-1"}')
     dead = shop.die(error="OSError: cannot open postgresql://ann:geheim-3@db/x", stack="token=geheim-4")
     for form in ((), ("--json",), ("--jsonl",)):
         for argv in (("jobs", "show", text(job_id)), ("jobs", "show", text(dead)), ("jobs", "ls"), ("dead", "ls")):

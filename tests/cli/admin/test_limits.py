@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import pytest
 
+from relet import Limit
 from relet.records import LimitInfo
-from relet.rules.limits.limits import QueueRule, rule_of
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.apps import app_with
+from tests.support.worker_steps import write_declarations
 
 
 @pytest.fixture(autouse=True)
 def declared(shop: SampleStore) -> None:
-    shop.store.declare_limits({"stripe": rule_of(1, "3/5s"), "mailer": rule_of(5)}, "code")
+    with app_with(shop.url, worker="code") as app:
+        limits = [Limit("stripe", concurrency=1, rate="3/5s"), Limit("mailer", concurrency=5)]
+        app.task(name="limited", limits=limits)(lambda: None)
+        write_declarations(app)
 
 
 def test_ls_and_show_print_the_concurrency_and_rate_of_a_limit_in_readable_form(cli: Cli) -> None:
@@ -34,7 +39,7 @@ def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: Samp
         assert said in ran.err
         assert [one["name"] for one in ran.json["limits"]] == ["stripe", "mailer"]
         assert all(conforms(one, LimitInfo) for one in ran.json["limits"])
-    assert {row.rule for row in shop.store.insights.limits()} == {QueueRule()}
+    assert {row.rule.active for row in shop.store.insights.limits()} == {False}
 
 
 def test_no_limit_is_paused_when_one_of_the_given_names_is_unknown(cli: Cli, shop: SampleStore) -> None:

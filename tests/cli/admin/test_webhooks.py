@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from relet.records import Delivery, DeliveryTry, WebhookInfo
-from relet.rules.webhooks.webhook import QUEUE, TASK
-from relet.store.port.webhooks import DeliveryResult
 from tests.cli.conftest import Cli, SampleStore
 from tests.cli.schema_check import conforms
+from tests.support.stored_values import WEBHOOK_QUEUE, WEBHOOK_TASK
 
 URL = "https://example.com/hook"
 
@@ -41,9 +40,7 @@ def test_json_output_matches_documented_schema(cli: Cli, shop: SampleStore) -> N
     (sent,) = cli("webhooks", "test", "example.com", "--json").json["deliveries"]
     assert conforms(sent, Delivery)
     delivery_id = bytes.fromhex(sent["id"].replace("-", ""))
-    shop.store.finish_delivery_attempt(
-        delivery_id, shop.store.begin_delivery_attempt(delivery_id), DeliveryResult(5_000, 503, "busy", "answered 503")
-    )
+    shop.fail_delivery(delivery_id, 503, "busy")
     found = cli("webhooks", "deliveries", sent["id"], "--json").json
     assert all(conforms(each, DeliveryTry) for each in found["attempts"])
     assert [each["status"] for each in found["attempts"]] == [503]
@@ -69,8 +66,8 @@ def test_redeliver_command_resends_a_failed_webhook_delivery_but_refuses_a_pendi
     shop.store.cancel(bytes.fromhex(sent["sender_id"].replace("-", "")), "", "ann", 0)
     (again,) = cli("webhooks", "redeliver", sent["id"], "--json").json["deliveries"]
     assert (again["id"], again["state"], again["sender_id"] == sent["sender_id"]) == (sent["id"], "pending", False)
-    (job,) = cli("jobs", "ls", "--queue", QUEUE, "--state", "ready", "--json").json["jobs"]
-    assert job["task"] == TASK
+    (job,) = cli("jobs", "ls", "--queue", WEBHOOK_QUEUE, "--state", "ready", "--json").json["jobs"]
+    assert job["task"] == WEBHOOK_TASK
     assert cli("webhooks", "redeliver", "01a2130b-496a-7000-9324-3c5482b8d1b3").status == 3
 
 

@@ -10,8 +10,8 @@ import pytest
 from celery import Celery
 from celery.schedules import crontab, schedule
 
-from relet.cli.exits import Exit
 from tests.cli.conftest import Cli, CommandResult
+from tests.support.commands import Exit
 
 Import = Callable[..., CommandResult]
 PLAIN = "app.schedules.upsert_by_name('plain', 'ping', {}, every=5, overlap='allow')"

@@ -5,8 +5,8 @@ import pytest
 from kombu.exceptions import OperationalError
 
 from relet.contrib.celery import Celery
-from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import deployed, value
+from tests.support.commands import migrate
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -108,7 +108,7 @@ def test_child_keeps_one_connection_while_it_is_busy_and_gives_it_up_when_idle(t
 @pytest.fixture
 def url(own_pg):
     url = own_pg.url(own_pg.create_database())
-    bring_up_to_date(url)
+    migrate(url)
     return url
 
 

@@ -11,10 +11,9 @@ from celery import chord
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
 from relet.errors import UsageError
-from relet.store.schema import bring_up_to_date
-from relet.web.pages.page import ROOT
 from tests.contrib.celery_adapter.deployment import COLD_START, deployed, value
 from tests.store.helpers import Worker
+from tests.support.commands import migrate
 from tests.support.proxy import PostgresProxy
 from tests.support.waiting import WAIT_SECONDS, until
 
@@ -480,7 +479,7 @@ def test_relets_commands_find_an_unchanged_application(shop):
     assert "Flower" not in report
     with shop.folder().serving("-m", "relet", "web", "-A", "shop", "--port", "PORT") as client:
         shop.tasks.add.delay(1, 2)
-        assert "shop.add" in client.get(f"{ROOT}/jobs").text
+        assert "shop.add" in client.get("/admin/workers/jobs").text
 
 
 @pytest.mark.skipif(celery.VERSION < (5, 7), reason="older versions cannot spawn their children")
@@ -491,7 +490,7 @@ def test_spawned_children_run_tasks(small_shop):
 
 def test_task_and_worker_outlast_a_store_outage(tmp_path, own_pg):
     url = own_pg.url(own_pg.create_database())
-    bring_up_to_date(url)
+    migrate(url)
     with deployed(tmp_path, url, has_loader=True) as shop, shop.worker("-n", NODE, "-E"):
         result = (shop.tasks.wait.s("go") | shop.tasks.add.s(1)).delay()
         shop.await_event("waiting go")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import deployed, value
+from tests.support.commands import migrate
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -37,7 +37,7 @@ def shop(request, tmp_path_factory):
         server = request.getfixturevalue("pg")
         name = server.create_database()
         url = server.url(name)
-    bring_up_to_date(url)
+    migrate(url)
     with deployed(path, url, has_loader=worker == "celery") as deployment:
         deployment.extend(TASKS)
         with deployment.worker():

@@ -12,8 +12,8 @@ from kombu.exceptions import ContentDisallowed
 
 from relet.contrib.celery import Celery
 from relet.errors import PayloadError
-from relet.store.schema import bring_up_to_date
 from tests.contrib.celery_adapter.deployment import deployed, value
+from tests.support.commands import migrate
 from tests.support.waiting import WAIT_SECONDS, until
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ def shop(request, tmp_path_factory):
         server = request.getfixturevalue("pg")
         name = server.create_database()
         url = server.url(name)
-    bring_up_to_date(url)
+    migrate(url)
     flags = ("-Q", "celery,default") if worker == "celery" else ()
     with deployed(path, url, has_loader=worker == "celery") as deployment, deployment.worker(*flags, RELET_GRACE="1s"):
         yield deployment

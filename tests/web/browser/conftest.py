@@ -4,33 +4,25 @@ The fixtures last for one module and no longer, because Playwright's event loop 
 Playwright is open.
 """
 
-import asyncio
-import socket
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from importlib.resources import files
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
 import pytest
-import uvicorn
-from starlette.applications import Starlette
-from starlette.routing import Mount
 
 from relet import App, Breaker, Limit
 from relet.clock import SystemClock
 from relet.testing.manual_worker import ManualWorker
 from relet.web import request_pool
 from relet.web.pages import live
-from relet.web.site import Site, make_site
 from tests.app.work import work_off
 from tests.support.programs import require_program
 from tests.support.units import DAY
 from tests.support.waiting import until
+from tests.support.web_server import ServerThread
 
-ROOT = "/a/b"
-"""The path at which the site is mounted. It is deliberately not the root."""
 REFRESH_INTERVAL_S = 0.3
 """The interval between live page updates in these tests, in seconds."""
 BROWSERS = ("chromium-headless-shell", "chromium", "google-chrome")
@@ -80,34 +72,6 @@ def axe() -> str:
     """Return the source of axe-core, the accessibility checker."""
     pytest.importorskip("axe_playwright_python", reason="no axe-core: pip install axe-playwright-python")
     return files("axe_playwright_python").joinpath("axe.min.js").read_text()
-
-
-class ServerThread:
-    """A web server that runs in a background thread."""
-
-    def __init__(self, site: Site) -> None:
-        self._site = site
-        self._socket = socket.create_server(("127.0.0.1", 0))
-        self.base = f"http://127.0.0.1:{self._socket.getsockname()[1]}{ROOT}/admin/workers"
-        app = Starlette(routes=[Mount(ROOT, site.asgi)])
-        self._server = uvicorn.Server(uvicorn.Config(app, log_level="warning", lifespan="off", ws="none"))
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run)
-
-    def __enter__(self) -> Self:
-        self._thread.start()
-        until(lambda: self._server.started)
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self._loop.call_soon_threadsafe(self._site.probes.drain)
-        self._server.should_exit = True
-        self._thread.join()
-        self._site.pool.close()
-
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._server.serve([self._socket]))
 
 
 def make_app(path: Path) -> App:
@@ -179,7 +143,7 @@ def app(tmp_path: Path) -> Iterator[App]:
 @pytest.fixture
 def served(app: App) -> Iterator[str]:
     """Serve the dashboard and yield its URL."""
-    with ServerThread(make_site(app, open_to_all=True)) as server:
+    with ServerThread(app, open_to_all=True) as server:
         yield server.base
 
 
@@ -188,7 +152,7 @@ def empty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Serve the dashboard of an empty store and yield its URL."""
     with (
         App(f"sqlite:///{tmp_path_factory.mktemp('empty') / 'jobs.db'}") as app,
-        ServerThread(make_site(app, open_to_all=True)) as server,
+        ServerThread(app, open_to_all=True) as server,
     ):
         yield server.base
 

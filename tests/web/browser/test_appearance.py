@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from relet import App
-from relet.web.pages.routes import ALL_PAGES
 from tests.support.pages import ROOT
+from tests.support.web_server import page_paths
 from tests.web.browser.conftest import DISABLE_LIVE_UPDATES
 from tests.web.browser.incident import incident
 
@@ -40,7 +40,7 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
 def addresses(app: App) -> dict[str, str]:
     """Return the path of each page by name, including alternative views of some pages."""
     dead = app.dead.list()[0].id
-    return {one.name: one.path for one in ALL_PAGES if "{" not in one.path} | {
+    return page_paths() | {
         "queue": "/queues/imports",
         "routine": "/routines/nightly_report",
         "schedule": "/schedules/yearly",
@@ -99,7 +99,7 @@ def test_pages_are_accessible_and_fit_the_screen_without_console_errors(
     app.webhooks.add("https://hooks.example.com/in", ["job.dead"], name=f"ops{part}")
     app.webhooks[f"ops{part}"].test()
     places = addresses(app) | {"delivery": f"/deliveries/{app.webhooks.deliveries()[0].id}"}
-    bare = {f"{one.name}, empty": empty + one.path for one in ALL_PAGES if "{" not in one.path}
+    bare = {f"{name}, empty": empty + path for name, path in page_paths().items()}
     wrong: dict[str, Any] = {}
     for name, address in [*((name, served + path) for name, path in places.items()), *bare.items()][part::PARTS]:
         assert page.goto(address).ok or name == "missing", name

@@ -5,9 +5,8 @@ import threading
 import pytest
 
 from relet import App, Flow
-from relet.web.site import make_site
 from tests.operations.test_flows import Decision
-from tests.web.browser.conftest import ServerThread
+from tests.support.web_server import ServerThread
 
 
 @pytest.mark.filterwarnings("ignore:.*running event loop")  # The loop is Playwright's.
@@ -23,7 +22,7 @@ def test_job_page_shows_flow_steps_as_they_run_and_lets_the_user_answer_an_appro
         return flow.wait_for("ok:7", Decision, timeout="7d")
 
     job, page = order.enqueue(), new_page(bypass_csp=True)
-    with app, ServerThread(make_site(app, open_to_all=True)) as server:
+    with app, ServerThread(app, open_to_all=True) as server:
         page.goto(f"{server.base}/jobs/{job.id}")
         with app.worker():
             page.locator(".steps li:has(.outcome)", has_text="running").wait_for()

@@ -17,14 +17,14 @@ from relet.operations import bulk_actions
 from relet.operations.tokens import make_link, make_token
 from relet.web.render import templates
 from relet.web.request_pool import RequestPool
-from relet.web.site import make_site
 from relet.web.visitor import Role
 from tests.app.work import work_off
 from tests.operations.test_flows import declare
 from tests.store.helpers import Worker
 from tests.support.units import HOUR
 from tests.support.waiting import until
-from tests.web.browser.conftest import TIMEOUT_MS, ServerThread, sample_app
+from tests.support.web_server import ServerThread
+from tests.web.browser.conftest import TIMEOUT_MS, sample_app
 from tests.web.browser.forms import TEMPLATES, every_form, named
 
 NewPage = Callable[..., Any]
@@ -306,7 +306,7 @@ def served(app: App) -> Iterator[str]:
     declare(app)
     plain = templates().loader
     templates().loader = FunctionLoader(lambda name: named(name, (TEMPLATES / name).read_text()))
-    with ServerThread(make_site(app, open_to_all=True)) as server:
+    with ServerThread(app, open_to_all=True) as server:
         yield server.base
     templates().loader = plain
 
@@ -460,7 +460,7 @@ def test_sign_in_link_and_sign_out_button_work(new_page: NewPage, app: App):
     page = new_page(java_script_enabled=False)
     with app._shared_store.use() as store:
         link = make_link(store, Role.ADMIN, "the start")
-    with ServerThread(make_site(app)) as server:
+    with ServerThread(app) as server:
         page.goto(f"{server.base.removesuffix('/admin/workers')}/sign-in/link?code={link.text}")
         send(page, "sign_in_link:form")
         send(page, "base:form")
@@ -536,7 +536,7 @@ def test_open_page_shows_a_notice_when_its_token_is_revoked_or_the_server_goes_a
         assert page.input_value("#q") == "state:dead queue:email"
         return token.id
 
-    with ServerThread(make_site(app)) as server:
+    with ServerThread(app) as server:
         page.goto(f"{server.base}/jobs?q=state:dead+queue:email")
         app.tokens.revoke(sign_in())
         page.wait_for_selector("#live:has-text('Signed out')")

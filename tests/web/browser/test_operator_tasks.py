@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from relet import App
-from relet.clock import SystemClock
 from tests.support.waiting import until
 from tests.web.browser.conftest import DISABLE_LIVE_UPDATES
 from tests.web.browser.incident import incident, run_all
@@ -128,7 +127,7 @@ def test_operator_can_fix_common_problems_in_the_dashboard_within_three_clicks(o
     operator.reads(".confirm", "shop.send_receipt", "the mailbox does not exist")
     operator.clicks("button.strong")
     until(lambda: not app.dead.count(task="shop.send_receipt"))
-    run_all(app, SystemClock())
+    run_all(app, app.clock)
     # Change a limit.
     wanted = (app.queues["payments"].status().concurrency or 9) + 1
     operator.begins("a.open >> text=payments")

@@ -8,7 +8,6 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, chain
-from relet.rules.costs.budget import rule_of
 from tests.app.work import work_off
 from tests.store.contract.test_budgets import cost_update
 from tests.store.helpers import Worker, put_new
@@ -118,8 +117,8 @@ def test_undo_is_offered_only_to_a_user_who_may_perform_it(
 
 
 def use_up_budget(app: App, **covers: Any) -> None:
+    app.budgets["claude"].set("1 USD/day", by="ann", **covers)
     with app._shared_store.use() as store:
-        store.set_budget("claude", rule_of("claude", "1 USD/day", **covers), "ann")
         put_new(store)
         worker = Worker(store)
         worker.turn(updates=cost_update(worker.take(), "1"))

@@ -6,7 +6,6 @@ from starlette.testclient import TestClient
 from relet import App, Flow
 from relet.clock import ManualClock
 from relet.testing import Harness
-from relet.web.site import make_site
 from tests.support.units import DAY, HOUR
 
 
@@ -28,7 +27,7 @@ def test_list_pages_show_only_items_that_started_within_the_selected_time_range(
                 batch.add(flows[name].call())
             t.run_until_idle()
             app.queue(name).pause()
-        with TestClient(make_site(app, open_to_all=True).asgi) as site:
+        with TestClient(app.dashboard(open_to_all=True)) as site:
             pages = [site.get(f"/admin/workers/{path}range={chosen}").text for chosen in ("", "7d", "24h", "1h")]
 
     names = list(ages)

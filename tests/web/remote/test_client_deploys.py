@@ -10,8 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from relet.operations.tokens import make_token
-from relet.web.visitor import Role
 from tests.support.pages import ROOT
 from tests.support.programs import require_program
 from tests.support.waiting import until
@@ -166,8 +164,7 @@ def test_task_that_does_not_state_its_parameters_runs_with_any_arguments(
 
 
 def test_idempotency_key_means_the_same_in_node_and_go(deployment: Deployment, programs: dict[str, list[str]]):
-    with deployment.app._shared_store.use() as store:
-        token = make_token(store, "shop", Role.OPERATOR, "ann", scopes=["jobs.enqueue"]).text
+    token = deployment.app.tokens.add("shop", role="operator", scopes=["jobs.enqueue"], by="ann").token
     env = os.environ | {"RELET_SERVER": f"http://127.0.0.1:{deployment.network.target}", "RELET_TOKEN": token}
     keys = ["для-новых", "voilà", "注文😀"]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from relet import __version__
+from tests.support.commands import command_json
 from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[3]
@@ -35,7 +35,7 @@ def repository(tmp_path: Path) -> Path:
 
 
 def test_npm_package_has_the_version_of_relet():
-    assert json.loads((ROOT / "package.json").read_text())["version"] == __version__
+    assert json.loads((ROOT / "package.json").read_text())["version"] == command_json("version")["relet"]
 
 
 @pytest.mark.system

@@ -17,8 +17,6 @@ from threading import Thread
 import pytest
 
 from relet import App
-from relet.operations.tokens import make_token
-from relet.web.visitor import Role
 from tests.support.programs import missing_program, require_program
 from tests.support.waiting import until
 
@@ -81,8 +79,9 @@ class Deployment:
         self._client, self._stack, self._log = client, stack, log
         Thread(target=self.network.serve_forever).start()
         stack.callback(self.network.shutdown)
-        with self.app._shared_store.use() as store:
-            self._token = make_token(store, "w", Role.OPERATOR, "ann", scopes=["turns.take", "turns.queue.text"]).text
+        self._token = self.app.tokens.add(
+            "w", role="operator", scopes=["turns.take", "turns.queue.text"], by="ann"
+        ).token
 
     def _start(self, command: list[str], env: dict[str, str], **more) -> subprocess.Popen[bytes]:
         process = self._stack.enter_context(subprocess.Popen(command, cwd=EXAMPLE, env={**os.environ, **env}, **more))
@@ -222,8 +221,7 @@ def test_nodejs_worker_requeues_its_running_job_at_shutdown(tmp_path: Path):
         deployment = Deployment(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
         deployment.server("5m")
         deployment.network.drop.update(id=1)
-        with deployment.app._shared_store.use() as store:
-            token = make_token(store, "both", Role.OPERATOR, "ann", scopes=["turns.*", "jobs.enqueue"]).text
+        token = deployment.app.tokens.add("both", role="operator", scopes=["turns.*", "jobs.enqueue"], by="ann").token
 
         assert deployment.worker(token).wait(TIMEOUT_S) == 0
 

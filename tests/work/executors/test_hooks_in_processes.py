@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.settings import Settings
+from tests.support.apps import configure
 from tests.support.sqlite import put_database
 from tests.work import hooked_app
 
@@ -15,7 +15,7 @@ def test_worker_and_job_hooks_are_called_in_the_child_process(tmp_path: Path, mo
     ledger = tmp_path / "ledger"
     monkeypatch.setenv(hooked_app.LEDGER, str(ledger))
     code = {"url": f"sqlite:///{tmp_path}/jobs.db", "poll": "50ms", "lock_dir": str(tmp_path / "locks")}
-    hooked_app.app.settings = Settings.load(code=code, env={}, cwd=tmp_path)
+    configure(hooked_app.app, **code, cwd=tmp_path)
     with hooked_app.app, hooked_app.app.worker(slots=1):
         child = hooked_app.plain.enqueue().result("45s")
         assert hooked_app.on_loop.enqueue().result("45s") == child

@@ -3,7 +3,6 @@
 import pytest
 
 from relet import App, Flow
-from relet.rules.costs.budget import by_budget
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.queries import steps
@@ -40,7 +39,7 @@ def test_running_flow_can_still_enqueue_children_after_its_queue_is_closed(
 
 
 @pytest.mark.parametrize("method", ["run", "start"])
-@pytest.mark.parametrize(("queue", "closed_by"), [("other", "max_backlog"), ("default", by_budget("tokens"))])
+@pytest.mark.parametrize(("queue", "closed_by"), [("other", "max_backlog"), ("default", "budget tokens")])
 def test_flow_waits_while_the_queue_of_its_child_job_refuses_new_jobs(
     app: App, t: Harness, bed: Bed, method: str, queue: str, closed_by: str
 ):

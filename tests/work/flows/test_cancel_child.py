@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Reject
-from relet.work.flows.check import check
+from tests.support.flow_check import check_flows
 from tests.support.waiting import until
 from tests.work.flows.conftest import one_engine, postgres_in_ci
 
@@ -126,7 +126,7 @@ def test_check_cancels_nothing(app, t):
     delivery.flow.enqueue()
     t.run_until_idle()
     t.advance("2d")
-    assert all(flow.ok for flow in check(app))
+    assert all(flow.ok for flow in check_flows(app))
     assert t.assert_enqueued(delivery.child).state == "scheduled"
 
 

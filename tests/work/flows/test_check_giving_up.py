@@ -9,7 +9,7 @@ import pytest
 
 from relet import App, AsyncFlow, Cancel, Flow, Reject, Retry, StepFailed
 from relet.testing import Harness
-from relet.work.flows.check import check
+from tests.support.flow_check import check_flows
 from tests.work.flows.conftest import one_engine
 
 
@@ -78,11 +78,11 @@ def test_check_fails_for_code_that_gives_up_before_saved_steps(
 
     job = order.enqueue()
     t.run_until_idle()
-    assert [(result.ok, result.gives_up, result.undone) for result in check(app)] == [(True, "", ())]
+    assert [(result.ok, result.gives_up, result.undone) for result in check_flows(app)] == [(True, "", ())]
     deployed = change
-    (result,) = check(app)
+    (result,) = check_flows(app)
     assert (result.ok, result.gives_up_early, result.undone, result.stranded) == (False, True, ("charge",), ())
-    assert (result.gives_up.partition(":")[0], result.unasked[-1]) == (CHANGES[change], wait)
+    assert (result.gives_up.partition(":")[0], result.unused[-1]) == (CHANGES[change], wait)
 
     app.jobs.snooze(job.id)
     t.run_until_idle()
@@ -106,7 +106,7 @@ def test_check_sees_a_rejection_behind_a_cleanup_step(app: App, t: Harness, shop
     order.enqueue()
     t.run_until_idle()
     is_deployed = True
-    assert [(one.gives_up_early, one.undone, one.stranded) for one in check(app)] == [(True, ("charge",), ())]
+    assert [(one.gives_up_early, one.undone, one.stranded) for one in check_flows(app)] == [(True, ("charge",), ())]
 
 
 @one_engine
@@ -127,7 +127,7 @@ def test_check_fails_if_one_branch_gives_up_early(app: App, t: Harness, shop: Pa
     order.enqueue()
     t.run_until_idle()
     forbidden.append(rejected)
-    assert [(one.gives_up_early, one.undone, one.stranded) for one in check(app)] == [(True, ("charge",), ())]
+    assert [(one.gives_up_early, one.undone, one.stranded) for one in check_flows(app)] == [(True, ("charge",), ())]
 
 
 async def times_out(flow: AsyncFlow, _shop: Payments) -> None:
@@ -181,9 +181,9 @@ def test_unchanged_flow_that_gives_up_at_a_timeout_passes(app: App, t: Harness, 
 
     order.enqueue()
     t.run_until_idle()
-    assert [(one.ok, one.timed_out, one.undone) for one in check(app)] == [(True, (), ())]
+    assert [(one.ok, one.timed_out, one.undone) for one in check_flows(app)] == [(True, (), ())]
     t.advance("2h")
-    (result,) = check(app)
+    (result,) = check_flows(app)
     assert (result.ok, result.gives_up, result.undone) == (True, "Cancel: not approved", ("charge",))
     assert result.timed_out[0].startswith("approved")
     t.run_until_idle()
@@ -208,7 +208,7 @@ def test_wait_that_has_run_out_does_not_always_undo(app: App, t: Harness, shop: 
     if then == "is extended":
         app.flows.extend("1d")
     timed_out = () if then == "is extended" else ("approved",)
-    assert [(one.ok, one.timed_out, one.undone) for one in check(app)] == [(True, timed_out, ())]
+    assert [(one.ok, one.timed_out, one.undone) for one in check_flows(app)] == [(True, timed_out, ())]
 
 
 @one_engine
@@ -227,7 +227,7 @@ def test_giving_up_at_the_end_passes_although_a_finished_step_was_removed(app: A
     t.run_until_idle()
     t.advance("2h")
     steps.clear()
-    assert [(one.ok, one.unasked, one.timed_out) for one in check(app)] == [(True, ("old",), ())]
+    assert [(one.ok, one.unused, one.timed_out) for one in check_flows(app)] == [(True, ("old",), ())]
 
 
 @one_engine
@@ -244,10 +244,10 @@ def test_giving_up_because_of_a_defect_undoes_nothing(app: App, t: Harness, shop
     job = order.enqueue()
     t.run_until_idle()
     caught.clear()
-    assert [(one.gives_up_early, one.undone) for one in check(app)] == [(True, ())]
+    assert [(one.gives_up_early, one.undone) for one in check_flows(app)] == [(True, ())]
     t.play("2h")
     assert (job.state, shop.refunds) == ("dead", [])
-    assert [(one.ok, one.gives_up) for one in check(app)] == [(True, "")]  # The dead flow blocks no later deploy.
+    assert [(one.ok, one.gives_up) for one in check_flows(app)] == [(True, "")]  # The dead flow blocks no later deploy.
 
 
 @one_engine
@@ -256,7 +256,7 @@ def test_unchanged_flow_that_is_being_cancelled_passes(app: App, t: Harness, sho
 
     def cancel_and_check() -> None:
         job.cancel()
-        seen.extend(result.ok for result in check(app))
+        seen.extend(result.ok for result in check_flows(app))
 
     @app.task
     def order(flow: Flow) -> None:

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Job, Reject, Task
-from relet.job.requirements import CURRENT_FLOWS
-from relet.settings import Settings
 from relet.testing import Harness
-from relet.work.flows.check import check
 from tests.store.beds import Bed
+from tests.support.apps import app_with
+from tests.support.flow_check import check_flows
+from tests.support.stored_values import CURRENT_FLOWS
 from tests.support.units import DAY
 from tests.work.flows.conftest import BedHarness, one_engine
 from tests.work.flows.queries import row, steps
@@ -218,13 +218,13 @@ def test_flow_compatibility_check_accepts_unchanged_flows_that_wait_for_events(
         app.emit(*event)
     order.enqueue()
     t.run_until_idle()
-    results = list(check(app))
-    assert [(result.ok, result.unasked, result.goes_on) for result in results] == [(True, (), ())] * 3
+    results = check_flows(app)
+    assert [(result.ok, result.unused, result.next_steps) for result in results] == [(True, (), ())] * 3
     assert [result.waits for result in results] == [("paid", "cancelled"), ("sleep",), ("message[2]",)]
 
 
 def test_restarting_a_flow_encrypts_its_new_arguments(bed: Bed):
-    app = App(settings=Settings.load({"url": "sqlite:///:memory:", "keys": "k" * 43}))
+    app = app_with("sqlite:///:memory:", keys="k" * 43)
 
     @app.task
     def collects(flow: Flow, secret: str) -> str:

@@ -3,16 +3,16 @@
 import pytest
 
 from relet import App, Cancel, Flow
-from relet.settings import Settings
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.apps import app_with
 
 WORD = "Rumpelstiltskin"
 
 
 @pytest.fixture
 def app() -> App:
-    return App(settings=Settings.load({"url": "sqlite:///:memory:", "keys": "o" * 43}))
+    return app_with("sqlite:///:memory:", keys="o" * 43)
 
 
 def test_encrypted_flow_leaves_no_plaintext_in_the_database(app: App, t: Harness, bed: Bed):

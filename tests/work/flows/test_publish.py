@@ -13,7 +13,7 @@ from pydantic import BaseModel
 from relet import App, AsyncFlow, Cancel, Flow, Reject
 from relet.errors import JobCancelled, JobFailed, NotFound, PayloadError, ResultTimeout, UsageError
 from relet.testing import Harness
-from relet.work.flows.check import check as check_flows
+from tests.support.flow_check import check_flows
 from tests.support.waiting import WAIT_SECONDS
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import steps
@@ -370,5 +370,5 @@ def test_check_of_flows_publishes_nothing(app: App, t: Harness):
     job = order.enqueue()
     t.run_until_idle()
     words.append("new")
-    assert len(list(check_flows(app))) == 1
+    assert len(check_flows(app)) == 1
     assert job.read("word") == "old"

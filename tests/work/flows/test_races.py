@@ -9,7 +9,6 @@ from uuid import UUID
 import pytest
 
 from relet import App, AsyncFlow, Flow, Job
-from relet.formats.ids import id_text
 from relet.testing import Harness
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import row, steps
@@ -137,4 +136,4 @@ def test_cancelling_a_parallel_branch_does_not_stop_its_running_child_job(app: A
     assert (job.state, child.state) == ("succeeded", "succeeded")
     (warning,) = messages(job)
     assert "had already started when the flow cancelled their branches" in warning
-    assert id_text(child.id.bytes) in warning
+    assert str(child.id) in warning

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from relet import App, Flow, Limit, Retry
-from relet.rules.limits.limits import QueueRule, parse_rates
 from relet.testing import Harness
 from tests.store.beds import Bed
 
@@ -15,7 +14,8 @@ limited_by = pytest.mark.parametrize("kind", ["key", "queue", "both"])
 def limit(bed: Bed, kind: str, rate: str, concurrency: int | None = None) -> dict[str, Any]:
     """Return the options of a task whose jobs are under this limit."""
     if kind != "key":
-        bed.open().limit_queue("limited", QueueRule(concurrency, rates=parse_rates(rate)), "ann")
+        with App(bed.url, clock=getattr(bed, "clock", None)) as operator:
+            operator.queues["limited"].limit(concurrency=concurrency, rate=rate, by="ann")
     limits = [] if kind == "queue" else [Limit("campaigns", rate=rate, concurrency=concurrency)]
     return {"queue": "limited", "limits": limits}
 

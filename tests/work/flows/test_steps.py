@@ -13,9 +13,9 @@ import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Retry, Snooze, current
 from relet.errors import DefinitionError, StepFailed, UsageError
-from relet.job.steps import MAILBOX_PREFIX
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.stored_values import MAILBOX_PREFIX
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import row, steps
 

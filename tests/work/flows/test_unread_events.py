@@ -8,9 +8,9 @@ import pytest
 
 from relet import App, AsyncFlow, Flow
 from relet.errors import UsageError
-from relet.job.requirements import EVENT_CURSORS
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.support.stored_values import EVENT_CURSORS
 from tests.work.flows.conftest import postgres_in_ci
 from tests.work.flows.test_event_retention import events_after_pruning
 

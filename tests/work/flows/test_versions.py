@@ -7,10 +7,12 @@ import pytest
 from relet import App, AsyncFlow, Cancel, Flow, Reject, Snooze
 from relet.errors import DefinitionError
 from relet.testing import Harness
-from relet.testing.harness import LEASE_US
-from relet.work.flows.check import check
+from tests.support.flow_check import check_flows
+from tests.support.units import SECOND
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.test_newer_code import deploy
+
+LEASE_US = 90 * SECOND
 
 
 class Shop:
@@ -134,7 +136,7 @@ def test_kill_after_the_claim_does_not_bring_back_version_1(app, bed, shop, mean
     shop.t.crash(order, at="claim")
     shop.deploy(later)
     meanwhile(bed)
-    assert list(check(app)) == []
+    assert check_flows(app) == []
     assert shop.finish(job) == later
 
 
@@ -191,7 +193,7 @@ def test_flow_that_raised_beside_an_unrecorded_step_keeps_its_version(app, bed, 
     bed.rows("delete from relet.step")  # A real worker shows a step only once it has run for a while.
     bed.rows("delete from relet.flow")
     shop.deploy(2)
-    assert [flow.version for flow in check(app)] == [1]
+    assert [flow.version for flow in check_flows(app)] == [1]
     job.retry()
     assert shop.finish(job) == 1
 
@@ -209,7 +211,7 @@ def test_check_counts_flow_that_version_1_may_have_begun_without_a_record(app, t
     order.enqueue()
     shop.deploy(2)
     assert job.state == state
-    assert [(flow.job_id, flow.version, flow.ok) for flow in check(app)] == [(job.id.bytes, 1, True)]
+    assert [(flow.id, flow.version, flow.ok) for flow in check_flows(app)] == [(str(job.id), 1, True)]
 
 
 def test_retry_from_the_first_step_keeps_the_version(app, bed, shop):
@@ -281,11 +283,11 @@ def test_check_counts_flow_whose_undo_is_unfinished(app, t, shop):
 
     job = shop.begin(1, order)
     shop.deploy(2)
-    assert [(flow.job_id, flow.version, flow.ok) for flow in check(app, "order")] == [(job.id.bytes, 1, True)]
+    assert [(flow.id, flow.version, flow.ok) for flow in check_flows(app, "order")] == [(str(job.id), 1, True)]
     del app.tasks["refund"], app.tasks["refund_later"]
-    assert [flow.unknown for flow in check(app)] == [("refund_later",)]
+    assert [flow.unknown_tasks for flow in check_flows(app)] == [("refund_later",)]
     app.dead.resolve(app.flows.show(job.id).flow.undo_id)
-    assert list(check(app)) == []
+    assert check_flows(app) == []
 
 
 @pytest.mark.parametrize("first", [1, 2])
@@ -341,9 +343,9 @@ def test_copy_of_newer_flow_runs_on_older_code(app, t, shop):
 def test_check_refuses_rollback_and_reports_versions(app, shop):
     shop.begin(1)
     shop.begin(2)
-    assert [(flow.version, flow.ok) for flow in check(app)] == [(2, True), (1, True)]
+    assert [(flow.version, flow.ok) for flow in check_flows(app)] == [(2, True), (1, True)]
     shop.deploy(1)
-    assert [(flow.version, flow.ok, flow.is_newer) for flow in check(app)] == [(2, False, True), (1, True, False)]
+    assert [(flow.version, flow.ok, flow.is_newer) for flow in check_flows(app)] == [(2, False, True), (1, True, False)]
 
 
 @one_engine

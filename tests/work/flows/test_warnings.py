@@ -6,7 +6,7 @@ import pytest
 
 from relet import App, AsyncFlow, Cancel, Flow, Reject, Snooze
 from relet.testing import Harness
-from relet.work.flows.check import check
+from tests.support.flow_check import check_flows
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.test_replayed_code import warnings_of
 
@@ -35,7 +35,7 @@ def test_flow_that_ends_before_its_saved_steps_warns_once(app: App, t: Harness, 
 
     jobs = [trial.enqueue(user) for user in range(2)]
     t.run_until_idle()
-    list(check(app))
+    check_flows(app)
     assert logged() == []
     t.play("1d")
 

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from relet import App, AsyncFlow, Call, Flow
-from relet.clock import SystemClock
 from relet.errors import StepFailed
 from tests.support import warm
 from tests.support.sqlite import put_database
@@ -46,7 +45,7 @@ def app(url: str) -> Iterator[App]:
 
 @pytest.fixture
 def shop(url: str) -> Iterator[App]:
-    with worker_app.app._override_store(url, SystemClock()):
+    with worker_app.app._override_store(url, worker_app.app.clock):
         with worker_app.app.transaction() as db:
             db.execute("create table sale (n integer)")
         yield worker_app.app

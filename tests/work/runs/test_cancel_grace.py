@@ -5,8 +5,8 @@ A cancellation uses its own grace period or the `cancel_grace` setting. Repeated
 
 import pytest
 
-from relet.cli import main
 from tests.store.helpers import Worker
+from tests.support.commands import run_command
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
@@ -31,9 +31,9 @@ def graces(sandbox: Sandbox, *ways: str) -> list[int]:
             case "by a bulk action":
                 assert tasks.app.bulk.start("cancel", task=job.info().task).done == 1
             case "by command":
-                assert main(["jobs", "cancel", str(job.id), "--url", sandbox.url]) == 0
+                assert run_command("jobs", "cancel", str(job.id), "--url", sandbox.url) == 0
             case _:
-                assert main(["jobs", "cancel", str(job.id), "--url", sandbox.url, "--grace", "7s"]) == 0
+                assert run_command("jobs", "cancel", str(job.id), "--url", sandbox.url, "--grace", "7s") == 0
         received += [
             one.grace_us for one in sandbox.store.poll_session(worker.id).controls if one.job_id == job.id.bytes
         ]

@@ -9,9 +9,9 @@ from threading import Event, Lock
 import pytest
 
 from relet import App, Breaker, Limit, State, current
-from relet.settings import Settings
 from tests.crash.harness import RawDatabase
 from tests.store.invariants import check_invariants
+from tests.support.apps import configure
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work.worker_pair import Pair
 
@@ -20,7 +20,7 @@ from tests.work.worker_pair import Pair
 def app(shared_url, tmp_path):
     code = {"url": shared_url, "poll": "20ms", "heartbeat": "50ms", "cancel_grace": "50ms", "lock_dir": str(tmp_path)}
     with closing(App()) as app:
-        app.settings = Settings.load(code=code, env={}, cwd=tmp_path)
+        configure(app, **code, cwd=tmp_path)
         yield app
 
 

@@ -9,8 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from relet.store.open import open_store
-from relet.store.port.store import Store
+from relet import App
 from tests.support.waiting import until
 from tests.work.timing import SHORT_LEASE_FLAGS
 
@@ -98,7 +97,7 @@ def check_one_at_a_time(lines: list[Line], routine: str, killed: str) -> None:
         assert (one.what, two.what) in {("begin", "end"), ("end", "begin"), *([("begin", "begin")] if cut_off else [])}
 
 
-def ends_of(store: Store, routine: str) -> list[str]:
+def ends_of(store, routine: str) -> list[str]:
     """Return the outcomes of the attempts of the routine's only live job."""
     row = store.insights.schedule(routine)
     assert row is not None
@@ -112,7 +111,7 @@ def test_always_running_task_moves_to_another_worker_after_a_kill_and_never_runs
 ) -> None:
     (tmp_path / "keeping.py").write_text(CODE)
     crew = Workers(tmp_path, shared_url)
-    store = open_store(shared_url)
+    store = App(shared_url).open_store()
 
     def both_live() -> bool:
         return sum(session.live and not session.sends_only for session in store.insights.sessions()) >= 2

@@ -1,15 +1,16 @@
 """A task's limits hold for jobs that were enqueued without them."""
 
+import json
 from contextlib import closing
 from dataclasses import dataclass
 
 import pytest
 
 from relet import App, Limit, State
-from relet.job.job import NewJob, Options, options_of
-from relet.settings import Settings
 from relet.testing import relet_test
+from tests.support.apps import configure
 from tests.support.waiting import until
+from tests.support.worker_steps import store_job
 
 
 @dataclass
@@ -19,15 +20,13 @@ class Contact:
 
 def enqueue_without_code(app, task, args, **options):
     """Store a job as a sender does that knows only the task's name."""
-    job = NewJob(app.ids.job(), task.name, args=args, options=Options(**options))
-    with closing(app.open_store()) as store:
-        store.enqueue([job])
-    return app.job(job.id.hex())
+    job_id = store_job(app, task.name, args=args, options=options)
+    return app.job(job_id.hex())
 
 
 def gates_of(app, job):
     with closing(app.open_store()) as store:
-        return options_of(store.insights.job(job.id.bytes).options).gates
+        return tuple(map(tuple, json.loads(store.insights.job(job.id.bytes).options or "{}").get("gates", ())))
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -36,7 +35,7 @@ def test_jobs_from_another_service_wait_for_the_limit_of_their_key(shared_url, t
     async def push_async(customer: int) -> None: ...
 
     with closing(App()) as owner, closing(App(shared_url)) as sender:
-        owner.settings = Settings.load(code={"url": shared_url, "lock_dir": str(tmp_path)}, env={}, cwd=tmp_path)
+        configure(owner, url=shared_url, lock_dir=str(tmp_path), cwd=tmp_path)
         limit = Limit("crm", rate="2/day", per="{customer}")
         owner.task(name="push", limits=[limit], max_attempts=1)(push_async if is_async else push)
         jobs = [sender.enqueue_by_name("push", {"customer": n % 2}) for n in range(8)]
