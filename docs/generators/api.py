@@ -193,7 +193,8 @@ def _other_modules_section() -> str:
         "## From other modules",
         (
             "The guides describe [`relet.contrib.django`](../../how-to/django.md) and "
-            "[`relet.contrib.celery`](../../how-to/celery.md). The [records](../json.md) are in `relet.records`."
+            "[`relet.contrib.celery`](../../how-to/celery.md). For type annotations, `relet.records` has the "
+            "[records](../json.md) of jobs, dead letters, flows, queues, limits, schedules and webhooks."
         ),
     ]
     for module, names in OTHER_MODULES.items():

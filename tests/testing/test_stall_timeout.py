@@ -3,9 +3,9 @@
 import pytest
 
 from relet import App, AsyncFlow, Context, Flow
-from relet.clock import SECOND
 from relet.errors import DefinitionError
 from relet.testing import Harness, relet_test
+from tests.support.units import SECOND
 
 STALLED = "stalled: it reported no progress for 1m"
 
