@@ -12,9 +12,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from benchmarks.headlines import write_headlines
 from benchmarks.report import PAGE_GROUPS, conditions
 from relet import __version__
-from tests.support.pages import FIGURES, PRODUCTION, README, ROOT, between_marks, save_tables
+from tests.support.pages import FIGURES, PRODUCTION, ROOT, between_marks, save_tables
 
 RESULTS = ROOT / "build" / "figures"
 COMMANDS = {
@@ -31,7 +32,7 @@ COMMANDS = {
     "soak": ("tests.soak",),
 }
 """The modules to run, with their arguments. Each saves its tables to the file that `--tables` names."""
-OTHER_PAGES = {"headlines": README, "storage": PRODUCTION, "peer-context": ROOT / "benchmarks" / "peers" / "README.md"}
+OTHER_PAGES = {"storage": PRODUCTION, "peer-context": ROOT / "benchmarks" / "peers" / "README.md"}
 """The pages of the tables that are not on the page of benchmarks."""
 PROGRAMS = ("redis-server", "rabbitmq-server", "etcd", "node")
 
@@ -54,6 +55,7 @@ def main() -> int:
     for file in RESULTS.glob("*.json"):
         for mark, text in json.loads(file.read_text()).items():
             between_marks(OTHER_PAGES.get(mark, FIGURES), text, mark)
+    write_headlines()
     return 0
 
 

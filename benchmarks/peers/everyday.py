@@ -52,17 +52,6 @@ CELERY_VARIANTS = (
     systems.CELERY_WITH_RESULTS,
     systems.ADAPTED_CELERY_WITH_RESULTS,
 )
-HEADLINES = (
-    systems.RELET_ON_SQLITE,
-    systems.RELET,
-    systems.PGQUEUER,
-    systems.HOSTED_CELERY,
-    systems.LATE_HOSTED_CELERY,
-    systems.CELERY,
-    systems.CELERY_ON_RABBITMQ,
-    systems.DRAMATIQ,
-)
-"""The rows of the README's table. Celery runs on Relet as the README shows it, under its own worker."""
 
 
 def main() -> int:
@@ -90,7 +79,6 @@ def main() -> int:
         servers = "The servers were PostgreSQL {PostgreSQL}, Redis {Redis} and RabbitMQ {RabbitMQ}."
         tables["software"] = servers.format_map(run_conditions)
         tables["everyday"] = f"{_speed_table(samples)}\n\n{_durability_table(environment)}"
-        tables["headlines"] = _headline_table(samples)
     if figures:
         tables["real-work"] = real_work.tables(figures)
     print(caption("make bench-everyday", run_conditions), *filter(None, map(tables.get, TABLES)), sep="\n\n")
@@ -152,18 +140,6 @@ def _speed_table(samples: dict[System, list[Sample]]) -> str:
         starts = _start_percentiles(rounds)
         commits = f"{_median(rounds, 'commits'):.1f}" if system.store == "postgresql" else ""
         lines.append(f"| {system.title} | {cells} | {starts[49]:.1f} / {starts[98]:.1f} | {commits} |")
-    return "\n".join(lines)
-
-
-def _headline_table(samples: dict[System, list[Sample]]) -> str:
-    lines = [
-        "| | Jobs a second from a backlog | Single enqueues a second | Median time until a job starts |",
-        "|---|---|---|---|",
-    ]
-    for system in HEADLINES:
-        rounds = samples[system]
-        rates = " | ".join(f"{_median(rounds, field):,.0f}" for field in ("backlog_per_second", "enqueues_per_second"))
-        lines.append(f"| {system.title} | {rates} | {_start_percentiles(rounds)[49]:.1f} ms |")
     return "\n".join(lines)
 
 

@@ -279,8 +279,10 @@ ROWS = {
         Side(systems.RELET_0_3),
     ),
 }
-DEFAULT_ROWS = [name for name in ROWS if name != "release"]
-"""The rows of the manual, which describes only the current version."""
+EVERYDAY_ROWS = ("celery", "hosted", "results", "backlog-2", "backlog-late", "native", "enqueues")
+"""The rows whose figures the manual takes from `everyday.py`."""
+DEFAULT_ROWS = [name for name in ROWS if name not in {*EVERYDAY_ROWS, "release"}]
+"""The rows of the manual, which gives each figure once, and describes only the current version."""
 
 
 def main() -> int:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from pathlib import Path
 
 import pytest
 
-from benchmarks.peers.everyday import HEADLINES
+from benchmarks.headlines import headlines
+from benchmarks.peers.ratios import DEFAULT_ROWS, ROWS
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.contrib.test_django_project import Project
 from tests.docs.pages import blocks_of
 from tests.docs.test_tutorial import shape, shown
-from tests.support.pages import FIGURES, README
+from tests.support.pages import FIGURES, README, table_rows
 from tests.support.waiting import until
 
 FILES = {block.file: block.text for block in blocks_of(README) if block.file}
@@ -53,13 +53,6 @@ def arguments(start: str) -> list[str]:
     command = [command for command in COMMANDS if command.startswith(start)][-1]
     program, *words = shlex.split(command.removesuffix("&"))
     return words if program == "python" else ["-m", program, *words]
-
-
-def rows(page: Path, mark: str) -> dict[str, list[str]]:
-    """Return the cells of the first table after a mark, by the first cell of their row."""
-    table = page.read_text("utf-8").partition(f"<!-- {mark}:begin -->\n")[2]
-    lines = re.split(r"\n(?!\|)", table)[0].splitlines()[2:]
-    return {name: cells for name, *cells in ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)}
 
 
 @pytest.mark.slow
@@ -135,10 +128,19 @@ def test_celery_application_runs_with_the_two_variables(tmp_path: Path, pg_url: 
 
 
 def test_table_of_speed_repeats_the_measured_figures() -> None:
-    measured = rows(FIGURES, "everyday")
-    expected: dict[str, list[str]] = {}
-    for system in HEADLINES:
-        _, _, enqueues, backlog, start, _ = measured[system.title]
-        expected[system.title] = [backlog, enqueues, f"{start.split()[0]} ms"]
+    printed = table_rows(README, "headlines")
+    _, atomic_rate, *_ = printed.pop("Atomic task on Relet, PostgreSQL")
+    assert f"{atomic_rate} jobs/s" == table_rows(FIGURES, "ratios")[ROWS["atomic"].title][0]
 
-    assert rows(README, "headlines") == expected
+    assert len(printed) == 3
+    for title, cells in printed.items():
+        _, _, enqueues, backlog, start, _ = table_rows(FIGURES, "everyday")[title]
+        assert cells == ["does nothing", backlog, enqueues, f"{start.split()[0]} ms"]
+
+
+def test_table_of_speed_and_its_flush_time_are_up_to_date() -> None:
+    assert f"<!-- headlines:begin -->\n{headlines()}\n<!-- headlines:end -->" in README.read_text("utf-8")
+
+
+def test_page_of_benchmarks_has_the_ratios_that_the_next_run_measures() -> None:
+    assert list(table_rows(FIGURES, "ratios")) == [ROWS[name].title for name in DEFAULT_ROWS]

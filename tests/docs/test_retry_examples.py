@@ -34,5 +34,5 @@ def keeps_protection(policy: ast.expr) -> bool:
 
 def test_printed_policies_outlast_an_outage():
     found = list(policies())
-    assert {"README.md", "relet init"} <= {where.partition(":")[0] for where, _ in found}
+    assert {"docs/how-to/failures.md", "relet init"} <= {where.partition(":")[0] for where, _ in found}
     assert {where: ast.unparse(policy) for where, policy in found if not keeps_protection(policy)} == OTHER_POLICIES

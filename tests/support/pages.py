@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -19,6 +20,13 @@ def between_marks(page: Path, text: str, mark: str) -> None:
     if not (found and closed):
         raise ValueError(f"{page} has no marks {begin} and {end}")
     page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
+
+
+def table_rows(page: Path, mark: str) -> dict[str, list[str]]:
+    """Return the cells of the first table after a mark, by the first cell of their row."""
+    table = page.read_text("utf-8").partition(f"<!-- {mark}:begin -->\n")[2]
+    lines = re.split(r"\n(?!\|)", table)[0].splitlines()[2:]
+    return {name: cells for name, *cells in ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)}
 
 
 def add_tables_flag(parser: argparse.ArgumentParser) -> None:
