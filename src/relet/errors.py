@@ -200,8 +200,9 @@ class JobFailed(ReletError):
 
     The attributes `error`, `stack` and `attempts` hold its last error, its traceback and its count of failed attempts.
 
-    If `flow.run` raises this for a child job, the attribute `defect` is True if the cause was a bug, such as a
-    NameError. It is also True if the job has `at_most_once` and was interrupted, so that it may have done its work.
+    In a flow, `flow.run` raises this error if its child job fails permanently. The attribute `defect` is then True if
+    the cause was a bug, such as a NameError. It is also True if the job has `at_most_once` and was interrupted, so that
+    it may have done its work.
     """
 
     def __init__(

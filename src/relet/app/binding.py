@@ -134,7 +134,11 @@ class AppTransaction:
         return type(self)(self._app, self._binding, self._after_commit)
 
     def __call__(self, func: F) -> F:
-        """Make each call of `func` run in a transaction. An `async def` function opens it when it is awaited."""
+        """Decorate `func` so that each call runs in a transaction.
+
+        Calling an `async def` function runs none of its code. For such a function, the transaction is therefore opened
+        when the coroutine is awaited.
+        """
 
         @wraps(func)
         def call_in_transaction(*args: Any, **kwargs: Any) -> Any:

@@ -39,7 +39,10 @@ if TYPE_CHECKING:
 
 
 class ConnectionMixin:
-    """The part of `App` that holds its settings and its store. Each process reads and opens them at first use."""
+    """The part of `App` that holds its settings and its store.
+
+    Each process reads the settings and opens the store separately, at first use.
+    """
 
     _real_clock: Clock
     """The clock for timeouts such as that of `job.result`, which pass in real time even under a test's manual clock."""

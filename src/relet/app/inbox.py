@@ -98,7 +98,10 @@ class InboxJobs:
         return InboxRejection(self._build_dead_job(row), f"invalid inbox row: {problem}", details)
 
     def _build_dead_job(self, row: InboxRow) -> NewJob:
-        """Build the dead letter for an invalid row. It keeps as much data as possible, for an operator to correct."""
+        """Build the job that is stored as a dead letter when a program enqueues an invalid row with plain SQL.
+
+        The job keeps as much of the row's data as possible, so that an operator can correct and retry it.
+        """
         task = self._tasks[row.task]
         job_id = self._ids.job()
         try:

@@ -20,7 +20,10 @@ from relet.rules.limits.limits import LimitRequest
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """The type of `ctx.fire`: when a periodic task's current run was due, and what started it."""
+    """The details of a periodic task's current run: when it was due, and what started it, such as a manual trigger.
+
+    The task reads this object as `ctx.fire`.
+    """
 
     at: datetime
     """The time in UTC for which the job was scheduled, unaffected by jitter, delays and retries.

@@ -103,7 +103,11 @@ def causes(error: BaseException, depth: int = 0) -> Iterator[BaseException]:
 
 
 def is_final_flow_error(error: BaseException) -> bool:
-    """Return whether a step or child job has failed permanently. That is stored, so retrying the flow is pointless."""
+    """Return whether retrying a flow (a durable workflow) is pointless after it raised this error.
+
+    That is the case when one of its steps or child jobs has failed permanently. Such a failure is stored, so every
+    retry of the flow would raise it again.
+    """
     return any(isinstance(each, (StepFailed, JobFailed, JobCancelled)) for each in causes(error))
 
 

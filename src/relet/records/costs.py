@@ -53,7 +53,10 @@ class Cost(Record, frozen=True):
 
 
 class BudgetUse(Record, frozen=True):
-    """How much of a budget all jobs, or those of one tenant, have spent in the current period, such as today."""
+    """How much of a budget has been spent in its current period, such as today.
+
+    The amount covers either all jobs, or only those of one tenant, such as a customer.
+    """
 
     key: RedactedText
     """The tenant, or empty for all tenants together."""

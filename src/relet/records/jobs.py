@@ -150,7 +150,7 @@ class BondInfo(Record, frozen=True):
     is_batch: bool = field(name="batch")
     """Whether the other end of the dependency is a batch instead of a job."""
     state: str | None
-    """The current state of the job or batch at the other end. For a batch, it is open, succeeded or failed."""
+    """The state of the job or batch at the other end of the dependency. A batch is open, succeeded or failed."""
     on_failure: str
     """What happens to the waiting job if the job that it depends on does not succeed.
 

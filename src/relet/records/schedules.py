@@ -139,7 +139,7 @@ class FiringInfo(Record, frozen=True):
     """The id of the job that was created for this run. None if the run was skipped, and `cause` then gives the reason.
     """
     cause: RedactedText
-    """The reason: "due" for a regular run, the user's name for a manual run, or why the run was skipped."""
+    """Why this entry exists: "due" for a regular run, the user's name for a manual run, or the reason for a skip."""
     fired_at: datetime
     ended_at: datetime | None
     outcome: str | None

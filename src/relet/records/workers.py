@@ -202,7 +202,10 @@ class BurstSummary(Record, frozen=True):
     paused_queues: tuple[str, ...]
     """The paused queues that have ready jobs."""
     next_due_at: datetime | None
-    """The earliest due time of a job or periodic task in any queue. It may have passed while the worker was running."""
+    """The earliest time at which a job or periodic task is due, in any queue.
+
+    This time can be in the past, if it arrived while the worker was running.
+    """
 
 
 # ── Advice on which worker to start ──

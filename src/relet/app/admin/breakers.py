@@ -197,7 +197,7 @@ REFRESH_US = SECOND
 """How long a circuit breaker's state is cached before it is read from the store again."""
 
 MAX_UNREPORTED = 1_000
-"""The maximum number of entries that a breaker buffers while the store is down."""
+"""The most entries in a breaker's buffer of call successes and failures, which grows while the store is down."""
 
 WRITER_TIMEOUT_S = 2.0
 """How many seconds a caller waits for the `BackgroundWriter`."""
@@ -386,12 +386,12 @@ class BreakerCalls:
         return token if granted else None
 
     def _send_unreported(self) -> None:
-        """Send the buffered outcomes, unless an earlier write is still in progress. The caller must hold the lock."""
+        """Send the buffered outcomes, unless an earlier write is in progress. The caller must hold `_lock`."""
         if not self._in_flight:
             self._send(tuple(self._unreported))
 
     def _send(self, outcomes: tuple[int, ...], verdicts: tuple[values.ProbeOutcome, ...] = ()) -> None:
-        """Hand outcomes to the background thread, which saves them. The caller must hold the lock."""
+        """Hand outcomes to the background thread, which saves them. The caller must hold this object's lock."""
         report = values.BreakerReport(self._name, outcomes, verdicts, self._error)
         self._unreported = self._unreported if verdicts else []
         self._in_flight.append(report)
@@ -433,7 +433,7 @@ class BreakerCalls:
         return clock.now() if self._clock_offset is None else clock.steady() + self._clock_offset
 
     def _open_error(self) -> BreakerOpen:
-        """Build the error. Its delay has jitter, so that jobs that were refused together do not retry together."""
+        """Build a BreakerOpen with jitter in its delay, so that jobs refused together do not all retry together."""
         status = self._status
         now = self._now()
         wait = wait_us(self._rule.rule, status, now)

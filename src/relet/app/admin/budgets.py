@@ -24,7 +24,7 @@ class Budget(Handle):
     _noun = "Budget"
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
-        """Change or create this budget for all workers, as in `budget.set("30 USD/day")`.
+        """Create or change this spending limit for all workers, as in `budget.set("30 USD/day")`.
 
         The change overrides the budget's declaration in code. The options are those of `app.budget`, and one that you
         omit keeps its current value. If you raise the amount of a budget that is used up, its jobs can start again.

@@ -81,7 +81,7 @@ class SharedLimit(Handle):
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
-        """Return a page of the limit's usage by key, sorted by key.
+        """Return a page of records that say how much of this limit each key is using, sorted by key.
 
         If a `Limit` has `per="{customer_id}"`, it applies to each customer separately, and each customer id is a key.
 

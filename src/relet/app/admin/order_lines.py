@@ -1,4 +1,7 @@
-"""`app.lines`, the Python interface to `relet.operations.lines`, which unblocks jobs that must run in order."""
+"""`app.lines`: inspect and unblock groups of jobs that must run one at a time, in order.
+
+This is the Python interface to `relet.operations.lines`.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,8 @@ class OrderLine:
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
         """Let the other jobs in this line overtake the first job, instead of waiting for it to finish.
 
-        Unlike `skip`, this does not change that job. It may still run, at the same time as the others or after them.
+        Unlike `skip`, this does not cancel or change the first job. That job may therefore still run, at the same time
+        as the others or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 
@@ -73,7 +77,9 @@ class OrderLines(AdminNamespace):
         return OrderLine(self._app, key)
 
     def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
-        """Return a page of lines, which are the groups of unfinished jobs that have the same `order` key.
+        """Return a page of lines.
+
+        A line is a group of unfinished jobs that run one at a time, because they have the same `order` key.
 
         - `blocked`: if True, return only lines that are stuck because their first job has failed permanently.
         - `after`: to get the next page, pass the last order key of the previous page.

@@ -75,8 +75,8 @@ class Queue(Handle):
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
         """Remove the queue's concurrency and rate limits, including those that `app.queue(…)` declares in code.
 
-        They stay removed after the workers restart. With `forget=True`, the limits in your code apply again as soon as
-        the next worker starts.
+        The limits stay removed even after the workers restart. With `forget=True`, the limits in your code apply again
+        as soon as the next worker starts.
 
         The queue keeps its `max_wait`, which `forget=True` resets to the value in your code.
         """
@@ -84,6 +84,8 @@ class Queue(Handle):
 
     def share(self, tenant: str, weight: int, *, by: str = "") -> None:
         """Make workers start more jobs of one tenant, such as a customer, than of the others in this queue.
+
+        By default, the tenants take equal turns.
 
         - `tenant`: the tenant, as the task option `fair_by` names it. "" stands for the jobs without a tenant.
         - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each

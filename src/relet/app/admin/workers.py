@@ -43,8 +43,8 @@ class Workers(AdminNamespace):
 
         The worker waits for its jobs without a limit, until a signal starts its `grace` or you call `stop`.
 
-        If several workers have the name that you pass, all of them are asked. Returns the ids of the workers that were
-        asked. Raises NotFound if there is no such worker.
+        If several workers have the name that you pass, all of them are asked to shut down. Returns the ids of those
+        workers. Raises NotFound if there is no such worker.
         """
         return run_operation(self._app, workers.drain, by, worker=worker).sessions
 
@@ -55,8 +55,8 @@ class Workers(AdminNamespace):
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
         """Make a spare (standby) worker the active one, as in a manual failover.
 
-        Workers with the same value for the setting `seat` form a failover group, in which only one runs jobs. The
-        previously active worker finishes its running jobs, and takes no new ones.
+        Workers with the same value for the setting `seat` form a failover group, in which only one runs jobs. When
+        you promote another worker, the previously active one finishes its running jobs, and takes no new ones.
 
         Raises NotFound if there is no such worker, and Refused if it is not standing by for an active one.
         """

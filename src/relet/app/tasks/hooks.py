@@ -119,7 +119,10 @@ class Hook:
         return not self.tasks or task_name in self.tasks
 
     def begin(self, argument: object = None) -> Any:
-        """Return the hook's generator. A hook with a parameter gets `argument`, or else the running job's `Context`."""
+        """Call the hook, which is a generator function, and return the generator.
+
+        A hook that takes a parameter receives `argument`, which defaults to the running job's `Context`.
+        """
         if not self._takes_argument:
             return self._fn()
         return self._fn(current() if argument is None else argument)
@@ -350,7 +353,11 @@ class OutgoingJob(NamedTuple):
     task: str
     queue: str
     created: bool
-    """Whether this enqueue created a new job. It is False before the hook's `yield`, and stays so for a duplicate."""
+    """Whether this enqueue created a new job.
+
+    It is False before the hook's `yield`, when nothing is written yet. It stays False if the job duplicates an existing
+    one.
+    """
 
 
 class Enqueue:

@@ -308,7 +308,10 @@ class Task(WithAliases, TaskAdvice, Generic[P, R], aliases=TASK_ALIASES):
         return self.app._run_now(Call(self, args, kwargs))
 
     def _exempt_breakers(self, queue: str, error: BaseException) -> tuple[str, ...]:
-        """Return which of the task's and the queue's breakers do not count `error` as a failure, by name."""
+        """Return the names of the circuit breakers that are configured not to count `error` as a failure.
+
+        Two breakers are checked: that of this task, and that of the queue `queue`.
+        """
         declared = self.app._declared_breakers
         names = (task_breaker(self.name), queue_breaker(queue))
         return tuple([name for name in names if name in declared and not declared[name].counts(error)])

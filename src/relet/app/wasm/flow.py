@@ -131,7 +131,10 @@ class _FlowHost:
         return to_at(self._time, name="now")
 
     def random(self, memory: Memory, address: int, length: int) -> int:
-        """Fill the module's buffer with random bytes. The seed is a step, so a resumed flow gets the same bytes."""
+        """Fill the module's buffer with random bytes.
+
+        The seed is stored as a step of the flow, so that the module gets the same bytes again when the flow resumes.
+        """
         buffer = memory.at(address, length)
         self._seed = self._seed or self._sandbox.run_in_caller_thread(
             lambda: bytes(self._flow.step(random_seed)["secret"], "utf8")

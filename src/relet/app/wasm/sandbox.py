@@ -126,7 +126,10 @@ class Sandbox:
         return answer
 
     def abort(self, error: Exception | None = None) -> None:
-        """Stop the module at its next function call or loop iteration. The error of the first call is kept."""
+        """Stop the running WebAssembly code at its next function call or loop iteration.
+
+        If this is called more than once, the first error is kept.
+        """
         self._error = self._error or error
         self.aborted.set()
         self._engine.increment_epoch()

@@ -27,7 +27,10 @@ except ImportError:
     ) from None
 
 _VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
-"""Far in the past, so that a machine whose clock is behind can still connect and detect its clock error."""
+"""The start of each certificate's validity.
+
+It is far in the past, so that a machine whose clock is behind can still connect and detect its clock error.
+"""
 
 
 def new_authority(log_id: str, expires: date) -> str:

@@ -129,7 +129,11 @@ class EtcdLog:
         return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
 
     def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
-        """Write a key if the log still ends at entry `after` and no other node is ahead. Otherwise join the queue."""
+        """Write an etcd key, but only if it is this node's turn to append to the cluster's replicated log.
+
+        It is this node's turn if the log still ends at entry number `after`, and no other node is waiting ahead of it.
+        Otherwise, the key is not written and this node joins the queue of waiting nodes.
+        """
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
         reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))

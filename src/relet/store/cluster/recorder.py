@@ -69,9 +69,10 @@ class ChangeRecorder:
         self._script: Sequence[str] = ()
         self._earlier: list[bytes | Replayed] = []
         self._replays: bool | None = False
-        """Whether this transaction's statements may be replayed, or None until the first replayable one has checked.
+        """Whether this transaction's statements may be replayed.
 
         Replaying is unsafe if a trigger could fire, because the trigger might write different values on each node.
+        None means that the triggers have not been checked yet, which happens at the first replayable statement.
         """
         self._running: tuple[str, Any, int] | None = None
         """The running statement if it is replayed, as (SQL, parameters, the count of changed rows before it began)."""
@@ -81,7 +82,10 @@ class ChangeRecorder:
         replica.raw.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
 
     def _guard_commit(self) -> bool:
-        """Turn a commit into a rollback, by raising in SQLite's commit hook, if its changes are not in the log yet."""
+        """Reject a local commit whose changes are not in the cluster's replication log yet.
+
+        This is SQLite's commit hook, so raising an exception turns the commit into a rollback.
+        """
         if not self.may_commit:
             raise UsageError(ENDED_EARLY)
         return False

@@ -133,7 +133,7 @@ class Writer:
             ) from error
 
     def join(self, hold_us: int) -> Queued:
-        """Take a ticket in the writer queue."""
+        """Take a ticket in the writer queue, and return its number together with that of the last log entry."""
         queued = self._retry_until_reply(lambda: self.log.join(self._ticket._replace(hold_us=hold_us)))
         self._ticket = self._ticket._replace(join_revision=queued.join_revision)
         self.queued_head = queued.head

@@ -92,7 +92,10 @@ class Connectivity:
         self._outage_periods: list[tuple[int, int]] = []
         """The periods of database downtime that have begun or grown since `take_outages` was last called."""
         self._latest_period: tuple[int, int] | None = None
-        """The start and end of the latest outage. It outlasts `take_outages()`, because a failure may extend it."""
+        """The start and end times of the most recent database outage.
+
+        They are kept even after `take_outages()` has returned this outage, because another failure may still extend it.
+        """
 
     def record_failure(self, error: BaseException, called_at: int | None = None) -> bool:
         """Record a failed store call, and return True if `error` means that the store was unavailable.

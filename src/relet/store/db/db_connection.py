@@ -73,7 +73,7 @@ class Tx(Protocol):
 
 
 class DbConnection(Protocol):
-    """One database connection. It translates every driver error into a StoreError that explains the effect on data."""
+    """One database connection. Every driver error becomes a StoreError that explains the effect on the data."""
 
     url: str
     cipher: Cipher | None

@@ -27,7 +27,11 @@ SEARCH_US = 500 * MS
 REPORTS_PER_MINUTE = 10
 REPORT_AGAIN_US = HOUR
 FORGET_US = 30 * MINUTE
-"""A bad item that is not seen again for this long is assumed to be deleted, or processed by another worker."""
+"""How long a worker remembers an item, such as a job, that made its background work fail.
+
+If the worker does not come across the item again within this time, it assumes that the item was deleted or that another
+worker has processed it.
+"""
 
 
 @dataclass
@@ -210,7 +214,11 @@ class Quarantine(Isolation):
                 size = 1
 
     def _set_aside(self, piece: _FailingItems, items: Sequence[Item]) -> None:
-        """End a search that takes too long. Mark the untried `items` as suspects, so that newer items go first."""
+        """Stop searching a failed batch for its bad item, because the search is taking too long.
+
+        `items` have not been tried yet. They are marked as suspects, so that the next batch handles newer items first
+        and tries these afterwards.
+        """
         now = self._clock.steady()
         for item in items:
             piece.failures.setdefault(item, _Failure(now))

@@ -60,7 +60,11 @@ Each job state has its own table, so a search can miss a job that changes its st
 """
 
 RETRY_DELAYS_US = (5_000, 25_000)
-"""The delays between attempts to resolve a new job whose parents are locked. If all fail, a worker does it later."""
+"""The delays between attempts to link a new job to the jobs that it depends on.
+
+An attempt fails if another transaction has locked those jobs. If all attempts fail, a worker makes the link later, in
+the background.
+"""
 
 MAX_AWAITED_VISITS = 200
 """The most jobs to examine when searching a job's direct and indirect dependencies for jobs that are ready to run."""

@@ -247,7 +247,10 @@ class Transactions:
         )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
-        """Run the statements, and translate only the errors about Relet's tables, into TablesMissing or StoreMoved."""
+        """Run the statements, translating driver errors about Relet's tables into TablesMissing or StoreMoved.
+
+        All other errors pass through unchanged.
+        """
         try:
             return (yield from steps)
         except Exception as error:

@@ -309,7 +309,11 @@ class KeyOwners:
         return job if placed == job.after else replace(job, after=placed)
 
     def _holders_for_batch(self, batch: bytes) -> Iterator[bytes]:
-        """Yield the existing jobs that run in place of this new batch's duplicates, without being members of it."""
+        """Yield the ids of existing jobs that do part of this new batch's work, without being members of it.
+
+        If a job of the batch has the same unique key as an existing job, it is not created. The existing job runs in
+        its place.
+        """
         if self._members is None:
             self._members = {}
             for job in self._jobs:

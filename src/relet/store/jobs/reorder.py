@@ -83,7 +83,8 @@ class ReorderMethods(StoreMethods):
     ) -> dict[bytes, State | None]:
         """Reschedule many jobs in one transaction, as `snooze` does for one job.
 
-        To restore the removed expiries and deadlines when you reverse a postponement, pass the old values as `limits`.
+        If a job is postponed past its expiry or deadline, that expiry or deadline is removed. To restore it when you
+        reverse the postponement, pass the old values as `limits`.
         """
         with self._db.write() as tx:
             self._lock_keys_first(tx, due)

@@ -52,7 +52,10 @@ _ALERT_EXHAUSTED = 2
 
 
 def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
-    """Add these costs to their budgets, and stop the queues of any that run out. Return the limit pauses to apply."""
+    """Add these costs to their budgets, and pause or close the queues of any budget that runs out.
+
+    Returns the limit pauses that the caller must apply.
+    """
     if not sums:
         return []
     all_rules = {name: decode_rule(rule) for name, rule in tx.all("budget_rules")}
@@ -360,7 +363,10 @@ def _needs_update(stored: Sequence[Row], rule: BudgetRule) -> bool:
 
 
 def exhausted_budgets(tx: Tx, limit: str, key: str) -> dict[str, int]:
-    """Return the budgets that `key` has exhausted and that pause `limit`, with the end of each one's period."""
+    """Return the spending budgets that have run out and are set to pause `limit`, with the end of each one's period.
+
+    `limit` names a concurrency or rate limit. `key` says whose spending to check, for example a customer id.
+    """
     rows = tx.all("budget_of_limit", key=key)
     return {name: until_at for name, rule, until_at in rows if decode_rule(rule).limit == limit}
 

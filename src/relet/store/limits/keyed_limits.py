@@ -219,7 +219,10 @@ def _key_params(keys: Iterable[GateKey]) -> list[dict[str, Any]]:
 
 
 def _read_waiters(to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Return as many of each gate's first waiting jobs as `to_check` says, and one more to show which job is next."""
+    """Return the first jobs on each gate's waiting list.
+
+    `to_check` says how many to read for each gate. One extra job is included, only to show which job is next.
+    """
     rows = [{"limit_name": name, "key": key, "most": to_check[name, key] + 1} for name, key in sorted(to_check)]
     return [_candidate_from_row(row) for row in (yield SqlStep("gate_waiters", rows, fetch=True))]
 

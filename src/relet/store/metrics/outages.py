@@ -63,7 +63,10 @@ class OutageCheck(NamedTuple):
 
 
 def begin_check(tx: Tx, *, lock: bool = False) -> OutageCheck:
-    """Read the times of this check and the last, and detect a clock change. Pass `lock` if the caller will write."""
+    """Read the current time and the time of the previous health check, and detect a change of the wall clock.
+
+    Pass `lock` if the caller is going to write.
+    """
     now = now_in(tx)
     rows = tx.all("health_check_lock") if lock else tx.all("done_at", what="health")
     if not rows:
@@ -424,7 +427,10 @@ def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> t
 
 
 def _shifted(outage: Outage, check: OutageCheck) -> Outage:
-    """Return an outage with its times corrected for a clock change, which only the next health check will store."""
+    """Return a queue's downtime period with its times corrected for a recent change of the wall clock.
+
+    The stored times are not corrected until the next health check, in `_apply_clock_change`.
+    """
     began_at, ended_at, because = outage
     if ended_at is None:
         return Outage(began_at + check.clock_change_us, None, because)

@@ -76,7 +76,7 @@ def count_by_outcome(settles: Sequence[Settle]) -> list[RunCount]:
 
 
 def count_runs(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Count the settles that the store has accepted in the run statistics. Call this in their transaction."""
+    """Add the runs whose settles the store has accepted to the statistics. Call this in the settles' transaction."""
     if answers.count(_ACCEPTED) < len(answers):
         settles = [settle for settle, answer in zip(settles, answers, strict=True) if answer is _ACCEPTED]
     if rows := count_by_outcome(settles):

@@ -26,7 +26,10 @@ class AbandonedStore(NamedTuple):
     file: Path
     jobs: int
     since_at: int
-    """When its last worker was seen, or when its oldest unfinished job was enqueued, whichever is later."""
+    """When the old database was last used.
+
+    This is when its last worker was seen, or when its oldest unfinished job was enqueued, whichever is later.
+    """
 
 
 def abandoned_stores(folder: Path, current_url: str, now: int) -> Iterator[AbandonedStore]:

@@ -161,7 +161,10 @@ def hosts_of(address: Address) -> Hosts | None:
 
 @lru_cache(64)
 def _hosts(address: Address, _pid: int) -> Hosts | None:
-    """Cache one object per process, because a forked child cannot use its parent's threads or lock."""
+    """Return the tracker of the URL's primary, or None if there is only one host.
+
+    `_pid` gives each process its own cached object, because a forked child cannot use its parent's threads or lock.
+    """
     servers = address.servers(balanced=True)
     return Hosts(servers, SystemClock()) if len(servers) > 1 else None
 

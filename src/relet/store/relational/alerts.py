@@ -64,7 +64,7 @@ class AlertMethods(StoreMethods):
 
     @retry_transient
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
-        """Save a channel's state and schedule its next check. Returns False unless `token` still has the lease."""
+        """Save a channel's state and schedule its next check. Return False if the lease `token` has been lost."""
         text = msgspec.json.encode(state).decode()
         with self._db.write() as tx:
             return (

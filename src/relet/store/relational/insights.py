@@ -93,14 +93,17 @@ class RelationalInsights(
             return {queue for (queue,) in tx.all("due_queues", cap=cap)} | queues_of_due_schedules(tx, cap)
 
     def why(self, job_id: bytes) -> JobSituation | None:
-        """Return the facts for `relet.rules.why.jobs`, from one snapshot, or None if there is no such job."""
+        """Return the facts that determine whether a job can run now, or None if there is no such job.
+
+        They are read from one snapshot. `relet.rules.why.jobs` turns them into an explanation.
+        """
         from relet.store.jobs.why_facts import situation_of
 
         with self._db.read() as tx:
             return situation_of(tx, job_id)
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
-        """Return the facts for `relet.rules.why.schedule`, or None if there is no such schedule."""
+        """Return the facts that determine whether a schedule creates a job now, or None if it does not exist."""
         from relet.store.schedules.why_facts import schedule_situation_of
 
         with self._db.read() as tx:

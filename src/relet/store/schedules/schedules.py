@@ -423,7 +423,11 @@ def _anchored(schedule: Schedule, now: int) -> Schedule:
 
 
 def _with_previous_anchor(before: Schedule, schedule: Schedule, now: int) -> Schedule:
-    """Keep the time from which an edited schedule's intervals are counted, unless the interval itself has changed."""
+    """Keep the run times of an interval schedule from shifting when the schedule is edited.
+
+    An interval such as "every hour" is counted from a start time, the "anchor". If the edit leaves the interval
+    unchanged, the returned schedule has the same start time as `before`.
+    """
     if before.rule is not None and schedule.rule is not None and before.rule.every_us == schedule.rule.every_us:
         return _anchored(schedule, before.rule.anchor_at or now)
     return _anchored(schedule, now)

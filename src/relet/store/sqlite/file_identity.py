@@ -17,7 +17,10 @@ from relet.runtime.platform.locks import open_creation_lock, try_lock, unlock_an
 from relet.store.sqlite.library import LIBRARIES
 
 REPLACEMENT_WAIT_US = 2 * SECOND
-"""How long to wait for an operator to replace a deleted database file before creating an empty one."""
+"""How long to wait for a deleted database file to reappear before creating an empty one.
+
+An operator may be about to move a replacement into place.
+"""
 CREATION_TIMEOUT_US = 10 * SECOND
 """How long to wait for another process that is creating the file."""
 

@@ -92,7 +92,10 @@ class Libraries:
         self._hooked = False
 
     def register_apsw_user(self, path: Path, holder: LibraryUser) -> bool:
-        """Register `holder` to be closed at a switch to `sqlite3`. Return False if it must already use `sqlite3`."""
+        """Register the connection `holder` as using apsw for this file. Return False if it must use `sqlite3` instead.
+
+        If the application later opens the file with `sqlite3`, the registered connections are closed.
+        """
         with self._lock:
             self._install_hooks()
             file = self._files.get(real := os.path.realpath(path))

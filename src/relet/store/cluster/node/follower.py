@@ -112,7 +112,11 @@ class Follower:
                 raise
 
     def _apply_backlog(self, replica: Replica) -> Position:
-        """Apply missed entries in small pages, and return the new position. The last few are left to an etcd watch."""
+        """Let this node's database catch up with the replicated log, by reading the missed entries in small pages.
+
+        This stops when only a few entries remain, which the caller then receives through an etcd watch. Returns how far
+        the database has applied the log.
+        """
         while True:
             heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
             position = replica.position()
