@@ -83,7 +83,7 @@ class Column(msgspec.Struct, frozen=True):
     flexible: bool = False
     """Whether the cells may be truncated on a narrow screen."""
     optional: bool = False
-    """Whether the column may be dropped if truncating cells is not enough. The rightmost goes first."""
+    """Whether to drop this column if the table is too wide even with truncated cells. The rightmost goes first."""
     state: bool = False
     """Whether the cells are state names, which get a glyph and a colour."""
 
@@ -222,7 +222,7 @@ class Output(msgspec.Struct, frozen=True):
             self.info(f"there may be more: --before {before}")
 
     def record(self, record: Record, lines: Callable[[], Iterable[str]]) -> None:
-        """Print one record as a JSON object or, in text format, as the result of the function `lines`."""
+        """Print one record as a JSON object. In text format, print the lines that the function `lines` returns."""
         if self.form == "text":
             for line in lines():
                 self.line(line)

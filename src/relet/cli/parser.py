@@ -50,7 +50,7 @@ class Parser(argparse.ArgumentParser):
         self.has_host = False
 
     suggests_app_flag = False
-    """Whether the error for an unexpected positional argument should suggest `-A`."""
+    """Whether the error for an unexpected positional argument should suggest `-A`, the flag that names the App."""
 
     flag_hints: Mapping[str, str] = MappingProxyType({})
     """What to do instead of passing a flag that users know from another program."""

@@ -51,7 +51,7 @@ class Screen:
         self._out.flush()
 
     def key(self, seconds: float) -> str | None:
-        """Wait for a key. Return its character, a name such as "up" for a special key, or None on timeout."""
+        """Wait up to `seconds` for a key. Return its character, a name such as "up", or None on timeout."""
         if not self._typed:
             if not select.select([self._in], [], [], max(0.0, seconds))[0]:
                 return None

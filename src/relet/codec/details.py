@@ -53,7 +53,8 @@ class Carrier:
 def collect(value: object, with_bytes: bool = False, parents: _Parents = ()) -> Details:
     """Return the metadata that encoding `value` as JSON would lose.
 
-    Pass `with_bytes` to mark `bytes` values too. That is needed if the sender does not know the task's type hints.
+    Pass `with_bytes` to mark `bytes` values too, which look like strings in JSON. That is needed if the code that
+    enqueues a job does not know the task's type hints.
     """
     if plan := _plan_for(type(value)):
         # Stop at a reference cycle. A field that is excluded from the JSON may refer back to its parent.

@@ -196,10 +196,11 @@ def may_have_input(options: str | None) -> bool:
 
 
 def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
-    """Return a job's JSON arguments with the `results` that `shape` selects passed to its `first` parameter.
+    """Pass the results of earlier jobs in a chain to the next job, and return that job's new JSON arguments.
 
-    If that parameter is `*args`, the results are inserted at its front. An ordinary parameter keeps a value that an
-    operator has already given it. Raises IndexError if a result is missing.
+    `shape` selects the results, and the task's `first` parameter receives them. If that parameter is `*args`, they are
+    inserted at its front. An ordinary parameter keeps a value that an operator has already given it. Raises IndexError
+    if a result is missing.
     """
     members = msgspec.json.decode(args, type=dict[str, Raw])
     details = trailer.read(args)

@@ -319,7 +319,11 @@ def _sorted_sets(value: object, dump_mode: int) -> object:
 
 
 def _sets_by_text(value: Any, built: Any) -> object:
-    """Return a copy of `built`, the plain form of `value`, with the members of each set sorted by their JSON text."""
+    """Sort the lists that were made from sets, so that a set is always encoded in the same order.
+
+    `value` is the original object, and `built` is its conversion to plain lists and dicts. Returns a copy of `built` in
+    which the members of each former set are sorted by their JSON text.
+    """
     if isinstance(built, dict):
         named = cast("dict[str, Any]", built)
         return {
@@ -341,9 +345,10 @@ def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
 
 
 def _restore_dict_order(sorted_: Any, given: Any) -> object:
-    """Put the keys of every dictionary in `sorted_` back into the order that they have in the unsorted `given`.
+    """Put the keys of every dictionary in `sorted_` back into the order that they have in `given`.
 
-    msgspec sorts dictionary keys whenever it sorts sets. Sets need no repair, because they cannot contain dictionaries.
+    msgspec sorts dictionary keys whenever it sorts sets, but only the sets should be sorted. `given` is the same value
+    without any sorting. Sets need no repair, because they cannot contain dictionaries.
     """
     if isinstance(sorted_, dict) and isinstance(given, dict) and sorted_.keys() == given.keys():
         return {key: _restore_dict_order(sorted_[key], member) for key, member in cast("dict[str, Any]", given).items()}

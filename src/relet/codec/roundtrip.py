@@ -45,7 +45,10 @@ _ALTERED = "a different value would arrive"
 def find_difference(
     sent: Any, received: Any, path: str = "", *, level: CheckLevel = CheckLevel.CLASS
 ) -> Difference | None:
-    """Return the first difference between `sent` and `received`, its decoded JSON, at the strictness `level`."""
+    """Return the first difference between `sent` and `received`, its decoded JSON, or None if there is none.
+
+    `level` determines how strict the comparison is.
+    """
     kind = cast("type[Any]", type(sent))
     if received is _MISSING:
         return path, _ALTERED
@@ -107,7 +110,11 @@ def _renamed_values(sent: Any, received: Any) -> str:
 
 
 def _is_other_class(sent: Any, received: Any) -> bool:
-    """Return whether a user-defined class came back as another one. A change to a base class is ignored."""
+    """Return whether a JSON round trip changed a value's class, for example from one dataclass or enum to another.
+
+    `sent` is the class before, and `received` is the class after. Only user-defined classes are compared, and a change
+    to a base class is ignored.
+    """
     if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
         return False
     # Pydantic makes `Page[int]` a subclass of the generic model `Page`. Treat the two as the same class.

@@ -562,7 +562,10 @@ def _required_checks(task: str, subject: str, hint: Any) -> RequiredChecks:
 
 
 def _path_and_problem(error: BaseException) -> tuple[str, str]:
-    """Split "Expected `int`, got `str` - at `$.order.id`" into ("order.id", "expected int, got str")."""
+    """Split a msgspec error into a path and a problem.
+
+    For example, "Expected `int`, got `str` - at `$.order.id`" becomes ("order.id", "expected int, got str").
+    """
     if isinstance(error, RecursionError):
         return "", "it is nested too deeply"
     flaw, _, path = str(error).rpartition(" - at `$") if " - at `$" in str(error) else (str(error), "", "")

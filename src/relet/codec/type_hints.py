@@ -50,7 +50,10 @@ _INT64 = typing.Annotated[int, msgspec.Meta(ge=MIN_INT, le=MAX_INT)]
 
 
 class HintError(Exception):
-    """Raised for an unsupported type hint. Its message is not a whole sentence, because it becomes part of another."""
+    """Raised for a type hint that cannot be used for a task's arguments or result.
+
+    Its message is not a whole sentence, because it is inserted into the message of another error.
+    """
 
 
 class Unresolved(NamedTuple):
@@ -80,7 +83,10 @@ class CheckLevel(enum.IntEnum):
 
 
 class RequiredChecks(NamedTuple):
-    """The checks that values of a type hint need. They are derived once, so that simple types skip unnecessary ones."""
+    """The checks that values of a type hint need when they are encoded as JSON.
+
+    They are derived once from the hint, so that values of simple types skip unnecessary checks.
+    """
 
     level: CheckLevel
     sets: bool = False

@@ -306,7 +306,7 @@ class _Span(msgspec.Struct, frozen=True):
     gap_due_at: int | None
     """The due time of a run that was skipped when the clocks went forward, or None if no run was skipped.
 
-    Such a run takes place at the start of this span.
+    For example, if the clocks jump from 02:00 to 03:00, a run at 02:30 takes place at 03:00, the start of this span.
     """
 
 

@@ -24,7 +24,10 @@ from relet.errors import PayloadError, UsageError
 
 PREFIX = '{ "$encrypted": "relet1.'
 NEED = "encrypted_with="
-"""The prefix of the requirement `encrypted_with=FINGERPRINT`, which keeps a job from workers that lack its key."""
+"""The prefix of the worker requirement `encrypted_with=FINGERPRINT`, which jobs with encrypted arguments get.
+
+It ensures that only workers that have the matching encryption key take such a job.
+"""
 
 _ENVELOPE = re.escape(PREFIX) + r'([0-9a-f]{8})\.([\w=-]+)(?: [0-9a-f]+)*"\}'
 _EMBEDDED_ENVELOPE = r'(\{ "\$encrypted": ")?relet1\.([0-9a-f]{8})\.[\w=-]+(?: [0-9a-f]{32})*(?(1)(?:"\})?)'

@@ -97,7 +97,10 @@ def span_or_at(when: datetime | Duration, now: int | None = None, *, name: str) 
 
 
 def end_of_wait(when: datetime | Duration, now: int, *, name: str) -> tuple[int, int | None]:
-    """Parse like `span_or_at`, but treat a negative duration as zero."""
+    """Parse the end of a wait. Return `(microseconds, None)` for a duration, or `(0, timestamp)` for a date.
+
+    Unlike `span_or_at`, this treats a negative duration as zero.
+    """
     seconds = when.total_seconds() if isinstance(when, timedelta) else when
     return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, now, name=name)
 

@@ -34,7 +34,7 @@ class _Span(NamedTuple):
 
 
 class DowntimeTracker:
-    """Detects downtime, with a clock that keeps counting while the host sleeps."""
+    """Detects when this process was suspended or could not write. Its clock keeps counting while the host sleeps."""
 
     def __init__(
         self, worker: str, connectivity: Connectivity, clock: Clock, slept: Callable[[], int], cpu_us: Callable[[], int]
@@ -90,7 +90,10 @@ class DowntimeTracker:
         return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]
 
     def _is_due_to_suspension(self, refused: _Span) -> bool:
-        """Return whether one suspension covered more than half of `refused`, in which the store seemed to be down."""
+        """Return whether the store only seemed to be down in the period `refused`, because this process was suspended.
+
+        That is assumed if one suspension covered more than half of the period.
+        """
         return any(2 * refused.overlap_us(suspension) > refused.us for suspension in self._suspensions)
 
     def mark_recorded(self) -> None:

@@ -19,7 +19,7 @@ IDLE_US = SECOND
 SOON_US = BUSY_US + IDLE_US
 """Work that will be due within this time is already reported as pending, so that it can start on time."""
 LATE_US = 100 * MS
-"""If the poll is overdue by more than this, the heartbeat thread checks for operator commands, such as "stop"."""
+"""How late this poll may be before the heartbeat thread checks for operator commands, such as "stop", by itself."""
 IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
@@ -34,7 +34,10 @@ RESERVE_SLOWDOWN = 4
 """The factor by which a worker lengthens its maintenance polling interval when enough other workers are polling."""
 COUNT_PEERS_US = 6 * SECOND
 _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
-"""While such work is pending, a worker polls at its full rate. Otherwise it may slow down and rely on other workers."""
+"""The kinds of work that must happen on time.
+
+While such work is pending, a worker polls at its full rate. Otherwise it may poll less often and rely on other workers.
+"""
 
 
 class PendingCheck:

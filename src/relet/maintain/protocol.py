@@ -11,7 +11,7 @@ BATCH = 500
 BATCH_PAUSE_US = 20 * MS
 """The pause between two large transactions, which lets other writers proceed."""
 MAX_BATCHES = 20
-"""After this many batches, a maintenance task pauses, so that it does not delay the other tasks."""
+"""How many batches a maintenance task processes before it pauses, so that it does not delay the other tasks."""
 MAX_TRANSACTION_US = 60 * SECOND
 """How long a transaction that writes a dead letter is assumed to take at most.
 

@@ -47,7 +47,10 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 FOREGROUND_TIME_US = SECOND
-"""How long the request that starts a bulk action works on it. Most finish by then, and workers do any rest."""
+"""How long the request that starts a bulk action works on it before returning.
+
+Most actions finish within this time. Workers do any remaining work in the background.
+"""
 WAIT_US = 20 * MS
 """The time to sleep before checking again while another process is working on the bulk action."""
 PREVIEW_TIME_LIMIT_US = 3 * SECOND
@@ -283,7 +286,10 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
 
 
 def _check_scope(call: Invocation, request: BulkRequest) -> None:
-    """Raise Forbidden unless the caller may make this kind of change, so that a bulk action bypasses no permission."""
+    """Raise Forbidden unless the caller has permission for this bulk action's kind of change, such as cancelling jobs.
+
+    Without this check, a caller who may not cancel jobs could still do so by starting a bulk action.
+    """
     if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
         raise Forbidden(
             f"Your API token lacks the scope {scope}, which this bulk action requires. Nothing was done. Use a token "

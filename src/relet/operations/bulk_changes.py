@@ -205,7 +205,7 @@ def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
 def _copy_jobs(
     run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
 ) -> list[str]:
-    """Enqueue a copy of each job, in order, and return the reasons as a `BulkChange` does.
+    """Enqueue a copy of each job, in order. Return one string per job: "" on success, or the reason for the failure.
 
     `build` makes the copy of one job, or returns the reason why it cannot. With `is_undo`, copying stops as soon as one
     copy is refused, so that later jobs cannot run ahead of the refused job.
@@ -312,7 +312,7 @@ def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool
 
 
 def _handle_unique_conflict(run: BulkRun, job: NewJob, holder_id: bytes) -> str:
-    """Handle a copy whose unique key the job `holder_id` has. Return why it was not enqueued, or "" if it was.
+    """Handle a copy that has the same unique key as the job `holder_id`. Return "" if it is enqueued, or else why not.
 
     The copy is usually skipped. However, the same bulk action may have created both jobs, with different arguments.
     Both should then run, so the copy is enqueued with `rerun=True`. A job with an order key is always skipped.
@@ -523,7 +523,11 @@ _DELETE_DEAD = BULK_KINDS["delete"]._replace(scope="dead.delete-matching", state
 
 
 def kind_of(request: BulkRequest) -> BulkKind:
-    """Return the kind of a request. A deletion removes dead letters only if the query asks for dead jobs."""
+    """Return the `BulkKind` (cancel, retry and so on) that carries out a bulk request.
+
+    There are two kinds of deletion. If the request's query asks for dead jobs, dead letters are deleted. Otherwise
+    succeeded and cancelled jobs are deleted.
+    """
     query = request.query
     dead = query.state is State.DEAD or query.causes is not None or query.resolved is not None
     return _DELETE_DEAD if request.verb == "delete" and dead else BULK_KINDS[request.verb]

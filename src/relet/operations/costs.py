@@ -19,7 +19,10 @@ from relet.runtime.clock import DAY, HOUR
 from relet.store.port.metrics import CostFilter
 
 HOURLY_PERIOD_US = 2 * DAY
-"""A period that starts at most this long ago is summed from the hourly totals, and any other from the daily ones."""
+"""Costs are stored as totals per hour and per day.
+
+The hourly totals are used if the requested period starts at most this long ago. Otherwise the daily totals are used.
+"""
 MAX_SUMS = 10_000
 
 

@@ -162,7 +162,10 @@ def _group_jobs(field: str, rows: Sequence[CustomerJob]) -> _JobGroups:
 
 
 class _CustomerTotals:
-    """The detailed counts and costs of one customer. Only listed customers get them, because there may be thousands."""
+    """The detailed job counts and costs of one customer.
+
+    They are collected only for the customers that appear in the result, because there may be thousands of others.
+    """
 
     def __init__(self, jobs: int, hold: HoldInfo | None) -> None:
         self.costs = defaultdict[str, Decimal](Decimal)

@@ -26,7 +26,10 @@ def check_worker_access(call: Invocation) -> None:
 
 
 def check_webhook_access(call: Invocation) -> None:
-    """Raise Forbidden unless the caller may see decrypted job data, which a webhook would send to any URL."""
+    """Raise Forbidden if the caller may not see decrypted job data, and so may not set up webhooks.
+
+    A webhook would send that data to a URL of the caller's choice.
+    """
     if _hides_values(call):
         raise Forbidden(
             f"Webhooks send decrypted arguments, results and errors, and {_restriction(call)}. Nothing was done. "

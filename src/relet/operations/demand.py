@@ -29,7 +29,7 @@ job has already waited too long, scaling up ignores the tolerance.
 RUN_TIME_WINDOW_US = 5 * MINUTE
 """The recent period over which the mean run time is calculated."""
 DEFAULT_SLOTS = 10
-"""The slots that a worker is assumed to have if none is running. This equals the default of the setting `slots`."""
+"""The number of slots to assume for a worker if no worker is running. It equals the default of the setting `slots`."""
 
 
 class Load(msgspec.Struct, frozen=True):

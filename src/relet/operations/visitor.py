@@ -47,7 +47,10 @@ class Role(IntEnum):
 
 
 Via = Literal["token", "browser", "open", "python", "cli", "mcp"]
-"""How a caller was identified, for example by an API token. "open" means that the server requires no authentication."""
+"""How a caller was identified: by an API token, a browser sign-in, a Python program, a command, or `relet mcp`.
+
+"open" means that the server requires no authentication.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,7 +50,10 @@ class Clock(Protocol):
         ...
 
     def boot(self) -> str:
-        """Return an id that changes when the host restarts. Only `steady` readings with the same id can be compared."""
+        """Return an id that changes whenever the host restarts.
+
+        Readings of the monotonic clock (`steady`) can be compared only if they were taken under the same id.
+        """
         ...
 
 

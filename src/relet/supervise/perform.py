@@ -131,7 +131,10 @@ class RequestHandler:
                     self._run_cron_restart(program)
 
     def _run_cron_restart(self, program: Program) -> None:
-        """Start the program's instances that have finished normally, and give the others a rolling reload."""
+        """Restart a program because its `cron_restart` time has come.
+
+        Instances that have finished normally are started again, and the others get a rolling reload.
+        """
         slots = self._fleet.named((program.name,))
         done = [slot for slot in slots if slot.is_finished and not slot.error]
         for slot in done:

@@ -151,7 +151,10 @@ def from_ecosystem(text: str, environment: str = "", *, yaml: bool = False) -> l
 
 
 def _check_environment(apps: Iterable[Mapping[str, Any]], environment: str) -> None:
-    """Raise UsageError if no app has this `env_NAME`, so that a typo does not silently import only the defaults."""
+    """Raise UsageError if no app in the PM2 file has an `env_NAME` section for this environment.
+
+    Otherwise a mistyped name would silently import only the default variables.
+    """
     names = sorted({key.removeprefix("env_") for app in apps for key in app if _is_environment(app, key)})
     if environment not in names:
         advice = f"Choose one of: {', '.join(names)}." if names else "Leave out --env."

@@ -52,7 +52,10 @@ class Slot:
         self.index = index
         self.name = program.slot_name(index)
         self.processes: dict[int, ProcessState] = {}
-        """The processes by number. A reload can have several: the current one, its replacement, and draining ones."""
+        """The processes by number.
+
+        During a reload there can be several: the current process, its replacement, and old ones that are draining.
+        """
         self.current: ProcessState | None = None
         self.replacement: ProcessState | None = None
         self.wanted = False

@@ -17,7 +17,10 @@ import msgspec
 from relet.runtime.clock import SECOND
 
 EXTEND_US = 30 * SECOND
-"""How much more time the supervisor keeps requesting from systemd at shutdown, while workers are finishing jobs."""
+"""How much more time the supervisor requests from systemd at shutdown, while workers are still finishing jobs.
+
+The request is repeated until they are done.
+"""
 EXTEND_INTERVAL_US = 5 * SECOND
 STOP_MARGIN_US = 10 * SECOND
 """How much longer systemd's stop timeout is than the stop timeouts of the supervised programs."""

@@ -40,7 +40,10 @@ PAYLOAD_FIELDS = ("args", "patch", "value")
 
 
 def routes(pool: RequestPool, auth: Auth, operations: Iterable[AnyOperation]) -> list[Route]:
-    """Return the API's routes. Operations with the same path share one, so that a 405 response lists all methods."""
+    """Return the API's routes.
+
+    Operations with the same path share one route, so that a 405 response can list all methods that the path supports.
+    """
     ordered = sorted(operations, key=_path_order)
     return [
         _route(pool, auth, path, list(group)) for path, group in groupby(ordered, key=lambda operation: operation.path)
@@ -125,7 +128,10 @@ def media_type_of(request: Request) -> str:
 
 
 async def json_body(request: Request) -> dict[str, Any]:
-    """Parse the body as a JSON object, whatever its Content-Type. No body gives an empty dict. Raises HttpProblem."""
+    """Parse the body as a JSON object, regardless of its Content-Type.
+
+    Returns an empty dict if there is no body. Raises HttpProblem if the body is not a JSON object.
+    """
     try:
         # A JSON parser may ignore a byte order mark (RFC 8259, 8.1).
         body = (await request.body()).removeprefix(codecs.BOM_UTF8)

@@ -121,7 +121,7 @@ class Auth:
         return None
 
     async def authorize(self, request: Request, operation: AnyOperation) -> Visitor:
-        """Return the request's user, who must be allowed to run the operation. Raises HttpProblem or Forbidden."""
+        """Authenticate the request and check that its user may run the operation. Raises HttpProblem or Forbidden."""
         visitor = await self.visitor(request)
         if visitor is None:
             raise self.sign_in_required(request, TOKEN_MISSING if bearer_token(request) is None else TOKEN_INVALID)

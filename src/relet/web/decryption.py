@@ -19,7 +19,10 @@ from relet.store.port.store import Store
 
 AUDIT_ACTION = "values.decrypt"
 REFRESH_AUDIT_INTERVAL_US = 60 * SECOND
-"""How often the audit log records an open page with decrypted values. Logging each refresh would be too much."""
+"""How often an open dashboard page that shows decrypted values is recorded in the audit log.
+
+Such a page refreshes every second, which is too often to log each time.
+"""
 
 
 class DecryptionGuard:

@@ -69,7 +69,7 @@ def _variables(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _redact_records(value: Any) -> Any:
-    """Replace each `Record` in a nested value with a redacted copy. This is central, so that no page can forget it."""
+    """Replace each `Record` in a nested value with a redacted copy. Doing it here means that no page can forget it."""
     if isinstance(value, (Record, datetime, UUID)):
         return to_output(value)
     if type(value) is dict:

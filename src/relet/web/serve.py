@@ -208,7 +208,10 @@ class Server(uvicorn.Server):
         self._notify_supervisor()
 
     async def _close_stalled_connections(self) -> None:
-        """Periodically close each connection that two consecutive checks find waiting for the same request."""
+        """Periodically close the connections on which a client is taking too long to send its request.
+
+        A connection is closed if two consecutive checks find it waiting for the same request.
+        """
         previous: set[_PendingRequest] = set()
         while True:
             await asyncio.sleep(REQUEST_READ_TIMEOUT_S)

@@ -56,7 +56,10 @@ ACTIONS = {
 }
 """The actions on jobs, by subcommand name."""
 _ACTION_FLAGS = {"reason": "reason", "grace": "grace", "to": "priority", "due": "due"}
-"""Maps flags such as `--to` to the action's parameters, such as `priority`. Each subcommand has only some of them."""
+"""Maps flags of `relet jobs` subcommands, such as `--to`, to the names of the action's parameters, such as `priority`.
+
+Each subcommand has only some of these flags.
+"""
 
 
 def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> int:

@@ -90,6 +90,9 @@ def run_action(operation: Operation[Change], host: CommandHost, args: Namespace,
 
 
 def _whole_id(host: CommandHost, text: str | None) -> str | None:
-    """Expand a shortened job id. For a full id, it is left to the command to check that the job exists."""
+    """Expand a shortened job id to the full id.
+
+    A full id is returned without checking that the job exists. The command that uses the id checks that.
+    """
     short = None if text is None else ShortId.parse(text)
     return resolve_job_id(host.store, text) if text and short and len(short.digits) < ID_DIGITS else text

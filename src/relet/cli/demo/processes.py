@@ -157,7 +157,7 @@ class DemoSupervisor:
         os.kill(pid, signal.SIGKILL)
 
     def shut_down(self) -> int:
-        """Send SIGTERM to the supervisor, and return its exit status, which is 0 if all jobs could finish."""
+        """Send SIGTERM to the supervisor and wait. Return its exit status, which is 0 if all jobs could finish."""
         for pid in tuple(self.paused):
             self.resume(pid)
         if self._supervisor is None:
@@ -177,7 +177,10 @@ class Kill:
 
     at: int
     fences: dict[str, int]
-    """The fence of each job that the killed worker was running, by idempotency key. A higher one shows a restart."""
+    """The fence of each job that the killed worker was running, by the job's idempotency key.
+
+    Every start of a job raises its fence, so a higher one shows that the job restarted after the kill.
+    """
     rerun: Effect | None = None
 
     def find_rerun(self, ledger: list[Effect]) -> bool:
@@ -248,7 +251,7 @@ class FaultInjector:
         return self._resume_after_lapse(worker, pid, session_id)
 
     def _busiest(self) -> tuple[str, int, bytes] | None:
-        """Return the name, process id and session id of the worker with the most jobs, or None if all are idle."""
+        """Return the name, process id and session id of the worker that runs the most jobs, or None if all are idle."""
         names = {slot.pid: slot.name for slot in self.supervisor.workers()}
         busy = [
             candidate
@@ -273,7 +276,10 @@ class FaultInjector:
             self.supervisor.pause(pid)
 
     def _resume_after_lapse(self, worker: str, pid: int, session_id: bytes) -> bool:
-        """Resume the frozen worker once its lease has expired. Return True if the store then rejected its write."""
+        """Resume the frozen worker once its lease has expired.
+
+        Return True if the worker then tried to write to a job that it no longer owned, and the store rejected that.
+        """
         before = self.refused
         if self._wait_until(lambda: all(session.id != session_id for session in self.store.insights.sessions())):
             message = f"The lease of worker {worker} has lapsed; its jobs were requeued"

@@ -22,7 +22,7 @@ from relet.store.cluster.open import local_connection
 
 @contextmanager
 def keep_node_running(url: str, printer: ConsolePrinter) -> Generator[None]:
-    """Start this machine's node whenever it is down during the block. Raises SettingsError."""
+    """Keep this machine's node running during the block, by starting it whenever it is down. Raises SettingsError."""
     cluster = locate(url)
     done = Event()
     folder = cluster.folder(cluster.local_node())

@@ -32,7 +32,10 @@ MIN_FREE_MEMORY_FRACTION = 0.05
 PROBES = 10
 SLOW_SYNC_US = 20_000
 FAST_SYNC_US = 50
-"""A real fsync takes at least this long. A faster one suggests a cache that would lose data in a power failure."""
+"""A real fsync takes at least this long on any disk.
+
+A faster fsync suggests that the data only reached a cache, and would be lost in a power failure.
+"""
 
 
 def check_python() -> Findings:

@@ -100,7 +100,11 @@ def all_problems(snapshot: Snapshot) -> list[Problem]:
 
 
 def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
-    """Return the kinds of problems that cannot be detected at the moment. Callers must not treat them as fixed."""
+    """Return the kinds of problems that cannot be detected at the moment.
+
+    A problem of such a kind may still exist although it is missing from the list, so callers must not treat it as
+    fixed.
+    """
     kinds: set[Kind] = set()
     if not snapshot.claiming:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}

@@ -315,7 +315,7 @@ def record_probe(rule: BreakerRule, status: BreakerFacts, passed: bool, now: int
 
 
 def force_open(status: BreakerFacts, now: int, probe_at: int | None, because: str) -> BreakerFacts:
-    """Return the status of the breaker after an operator has opened it. See `BreakerFacts.probe_at`."""
+    """Open the breaker at an operator's request, and return its new status. See `BreakerFacts` for `probe_at`."""
     return status._replace(
         buckets=(), opened_at=now, probe_at=probe_at, proved=0, because=_storable_text(because), error=""
     )
@@ -348,7 +348,11 @@ def decode_buckets(text: str) -> tuple[Bucket, ...]:
 
 
 def wait_us(rule: BreakerRule, status: BreakerFacts, now: int) -> int:
-    """Return how long a refused call should wait: until `probe_at`, but at least about a tenth of the cool-down."""
+    """Return how long to wait before retrying a call that the breaker refused.
+
+    The wait lasts until the breaker allows probes, and at least about a tenth of the cool-down period. If only an
+    operator can close the breaker, the wait is one cool-down period.
+    """
     if status.probe_at is None:
         return rule.cool_us
     tenth = max(SECOND, rule.cool_us // 10)

@@ -22,7 +22,7 @@ ARGS = "args."
 CUSTOMER_ARGUMENTS = tuple(
     name + end for name in ("customer", "tenant", "account", "organization", "org", "client") for end in ("", "_id")
 )
-"""The argument names that identify a job's customer if the job has no tenant. The first that the job has is used."""
+"""The argument names that identify a job's customer if the job has no tenant. The first match is used."""
 HOLD = "hold:"
 """The prefix of the name under which a hold is stored."""
 PARKED_US = DAY
@@ -102,7 +102,11 @@ _ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
 
 
 class CustomerHold(NamedTuple):
-    """An operator's hold on the jobs in which `field`, such as `tenant` or `args.user.id`, equals `value`."""
+    """An operator's pause or throttle of one customer's jobs.
+
+    It applies to the jobs in which `field` (such as `tenant` or `args.user.id`) equals `value`. These jobs do not start
+    at all, or start no faster than `rate`.
+    """
 
     name: str
     field: str

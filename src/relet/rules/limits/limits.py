@@ -76,7 +76,11 @@ class Rate(NamedTuple):
 
 
 class LimitTally(NamedTuple):
-    """The units used in one time bucket. `window_us` says to which of a limit's rates the count belongs."""
+    """The number of units that jobs have used from a rate limit during one time bucket.
+
+    A limit can have several rates, such as 5/s and 100/min. `window_us`, the length of the rate's window, says which of
+    them this count belongs to.
+    """
 
     window_us: int
     step: int
@@ -106,7 +110,10 @@ class QueueRule(NamedTuple):
 
 
 class LimitCapacity(NamedTuple):
-    """How many more jobs of a queue may start now, by its concurrency limits (`slots`) and by its rates (`units`)."""
+    """How many more jobs of a queue may start now.
+
+    `slots` is the number that its concurrency limits allow, and `units` is the number that its rate limits allow.
+    """
 
     slots: int
     units: int
@@ -506,7 +513,10 @@ class KeyedLimit(msgspec.Struct):
         )
 
     def admits(self, candidate: Candidate) -> bool:
-        """Return whether there is room for the job, and no job waits ahead of it. Call this for the jobs in order."""
+        """Return whether the limit has room for the job, and no other job waits ahead of it.
+
+        Call this for each waiting job in turn, from first to last.
+        """
         first = self.head is None and (self.behind is None or candidate.order < self.behind.order)
         return first and self.fits(candidate.units_at(self.key))
 
@@ -598,7 +608,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def decide(candidates: Iterable[Candidate], gates: Mapping[GateKey, KeyedLimit]) -> Decision:
-    """Let waiting jobs through their limits, in order, as long as these have room. `gates` is updated in place."""
+    """Let waiting jobs through their limits, in order, while the limits have room. `gates` is updated in place."""
     decision = Decision([], [], [])
     for candidate in sorted(candidates, key=lambda candidate: candidate.order):
         requested: Sequence[tuple[KeyedLimit | None, int]] = [
@@ -628,10 +638,10 @@ def _admit_or_queue(candidate: Candidate, requested: Sequence[tuple[KeyedLimit, 
 
 
 def _postpone(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> None:
-    """Leave a job waiting for now, and request that its waiting list be checked again right away.
+    """Leave a job waiting because one of its limits is not locked, and request another check of its list right away.
 
     A job may start only if the current transaction has locked all of its limits. One of those locks can be missing, for
-    example if the job has only just reached the front of the list.
+    example if the job has only just reached the front of the waiting list.
     """
     if candidate.at is not None and candidate.at in gates:
         gates[candidate.at].add_waiter(candidate)

@@ -25,7 +25,10 @@ CONFIRM_US = 30 * SECOND
 """How long the checks must keep finding a problem before its alert is sent, so that no single reading sends one."""
 RECOVER_AFTER_US = MINUTE
 RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
-"""How long a problem must stay away to count as resolved, if it came back within an hour of being resolved."""
+"""How long a flapping problem must stay away before it is reported as resolved.
+
+A problem is flapping if it came back within an hour of being resolved.
+"""
 MAX_ALERTS_PER_HOUR = 20
 """The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
 MAX_UNSENT = 200

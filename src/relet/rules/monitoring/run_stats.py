@@ -45,7 +45,10 @@ ERRORS = (RunResult.FAILED, RunResult.DEAD)
 """The results that count as errors."""
 
 EXCUSED = frozenset({Ended.REJECT, Ended.RETRY_LATER})
-"""The failures that a task raises on purpose, for bad data or a busy service. They do not count against health."""
+"""The failures that a task raises on purpose, because its data is unusable or a service is busy.
+
+They do not make a queue or a worker count as unhealthy.
+"""
 
 OUTCOMES = len(RunResult)
 WAIT_US = OUTCOMES

@@ -176,7 +176,9 @@ class OutageChange(NamedTuple):
 def outage_change(
     open_outage: Outage | None, pause: Outage | None, detected: Outage | None, back_at: int | None, now: int
 ) -> OutageChange:
-    """Decide whether an outage has ended or begun. Both can happen at once, as when a pause ends without a worker.
+    """Compare a queue's recorded outage with its current state, and decide whether an outage has ended or begun.
+
+    One outage can end as another begins, for example when a pause ends but no worker is running.
 
     - `open_outage`: the outage that was ongoing at the last check, or None.
     - `pause`: the outage to record if the queue is paused now, or None.

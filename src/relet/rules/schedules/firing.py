@@ -55,7 +55,10 @@ class ScheduleFacts(NamedTuple):
     Backfill jobs, which a user requested for past due times, are not counted.
     """
     unmet: bool = False
-    """Whether a schedule that this one depends on has not succeeded since this one last created a job."""
+    """Whether the schedule must wait for another schedule that it depends on.
+
+    That is the case if the other schedule has not succeeded since this one last created a job.
+    """
     closed: bool = False
     """Whether the schedule's queue refuses new jobs."""
     taken: frozenset[int] = frozenset()
@@ -217,7 +220,10 @@ def _find_due_times(
 
 
 def _count_misses_in_future(rule: Recurrence, progress: ScheduleProgress, facts: ScheduleFacts) -> int:
-    """Count the missed runs that may still start, because the clock was set back to before their times."""
+    """Count the missed runs whose times are now in the future, because the clock was set back.
+
+    The schedule may still start these runs, so they should no longer count as missed.
+    """
     since = max(facts.now, progress.previous_at or 0)
     until = progress.settled_until
     if since >= until:

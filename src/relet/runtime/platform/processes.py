@@ -14,7 +14,10 @@ HAS_POSIX_PROCESSES = hasattr(os, "fork")
 
 
 def refusal(feature: str, alternative: str) -> str:
-    """Return "{feature} is not available on Windows, so {alternative}.", or "" on a system with `fork` and signals."""
+    """Return the error message "{feature} is not available on Windows, so {alternative}.", or "" on a POSIX system.
+
+    Call this for features that need `fork` or POSIX signals.
+    """
     return "" if HAS_POSIX_PROCESSES else f"{feature} is not available on Windows, so {alternative}."
 
 

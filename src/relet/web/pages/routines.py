@@ -45,7 +45,10 @@ def _table(request: PageRequest, noun: str, items: Routines) -> PageData:
 
 
 def history_strip(firings: Sequence[FiringInfo]) -> list[Any]:
-    """Return the cells of a history strip, oldest first. Each is (job state, history record) for one due time."""
+    """Return the data for the row of coloured cells that shows a schedule's recent results, oldest first.
+
+    There is one cell for each time that the schedule was due, as (state of the resulting job, history record).
+    """
     return [(state_of(firing), firing) for firing in reversed(firings)]
 
 

@@ -152,7 +152,10 @@ class Lanes:
 
     @property
     def is_up_to_date(self) -> bool:
-        """False while a fetch of the lanes or a full scan is pending, so that the worker may be overlooking jobs."""
+        """True if the worker has no reason to think that it is overlooking ready jobs.
+
+        It is False while a fetch of the lanes or a full scan is pending.
+        """
         return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
 
     def start_over(self) -> None:

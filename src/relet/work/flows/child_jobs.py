@@ -27,7 +27,7 @@ from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
 
 MAX_RETRY_DELAY_US = 60 * SECOND
-"""The longest delay before retrying an enqueue that met a closed queue or a taken unique key."""
+"""The longest delay before retrying an enqueue that failed because the queue is closed or the unique key is taken."""
 
 
 async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, Call[Any]]]) -> list[StepRow]:

@@ -12,7 +12,10 @@ from relet.runtime.events import ignore
 
 
 class Pace:
-    """Counts the calls and sleeps between them. Only the task's thread may sleep, but any thread may call `wake`."""
+    """Counts the calls of a continuous task, and sleeps between them.
+
+    Only the thread that runs the task may sleep. Any thread may call `wake` to end the sleep.
+    """
 
     def __init__(self, idle_us: int) -> None:
         self.completed = 0

@@ -36,7 +36,7 @@ class SupervisedWorker:
         self._worker: Worker | None = None
         self._was_ready = False
         self._deaths: list[Died] = []
-        """The messages about dead workers, which are kept until this worker is created."""
+        """The supervisor's messages about other workers that have died. They are kept until this worker is created."""
         self._lock = Lock()
         self._open_store: Callable[[], Store] | None = None
         self._estimate_thread: Thread | None = None

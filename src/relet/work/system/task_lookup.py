@@ -162,7 +162,7 @@ def _task_in(value: Any, name: str) -> AnyTask | None:
 
 
 def _rerun_main(main: MainModule) -> ModuleType:
-    """Run the worker's main module as `__mp_main__`, as multiprocessing does, to skip its `__main__` block."""
+    """Run the worker's main module again as `__mp_main__`, as multiprocessing does, to skip its `__main__` block."""
     loaded = sys.modules.get("__mp_main__")
     if loaded is not None:
         return loaded
