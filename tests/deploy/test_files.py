@@ -232,7 +232,7 @@ def test_docs_link_to_tested_patroni_configuration() -> None:
 
 @pytest.mark.system
 def test_documented_helm_values_route_the_ingress_and_service_monitor_to_the_web_server(tmp_path: Path) -> None:
-    (values,) = [one for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "serviceMonitor:" in one.text]
+    (values,) = [one for one in blocks_of(ROOT / "docs/reference/helm.md") if "serviceMonitor:" in one.text]
     (tmp_path / "values.yaml").write_text(values.text, "utf-8")
     made = {
         one["kind"]: one for one in rendered("-f", tmp_path / "values.yaml") if one["metadata"]["name"] == "relet-web"
@@ -258,7 +258,7 @@ def deployments(values: str, folder: Path) -> dict[str, dict[str, Any]]:
 
 @pytest.mark.system
 def test_documented_helm_values_turn_on_single_sign_on(tmp_path: Path) -> None:
-    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "sso:" in one.text]
+    (values,) = [one.text for one in blocks_of(ROOT / "docs/reference/helm.md") if "sso:" in one.text]
     command = " ".join(deployments(values, tmp_path)["relet-web"]["template"]["spec"]["containers"][0]["args"])
     assert "--auth on --root-path /relet --sso-proxy 10.8.0.0/28" in command
     assert command.endswith("--sso-role *=viewer --sso-role ops=operator")
@@ -266,7 +266,7 @@ def test_documented_helm_values_turn_on_single_sign_on(tmp_path: Path) -> None:
 
 @pytest.mark.system
 def test_documented_helm_values_add_pod_settings_volumes_and_a_group_of_workers(tmp_path: Path) -> None:
-    (values,) = [one.text for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "workerGroups:" in one.text]
+    (values,) = [one.text for one in blocks_of(ROOT / "docs/reference/helm.md") if "workerGroups:" in one.text]
     made = deployments(values, tmp_path)
     assert len({str(one["selector"]) for one in made.values()}) == 3
     for name, one in made.items():
