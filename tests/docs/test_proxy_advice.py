@@ -30,6 +30,10 @@ def test_every_page_that_mentions_a_reverse_proxy_recommends_turning_authenticat
     assert [name for name in with_proxy if not AUTH_ON.search(texts[name])] == []
 
 
+def test_alerts_guide_says_that_an_outgoing_proxy_has_to_refuse_private_addresses() -> None:
+    assert "Configure the proxy to refuse private addresses" in (ROOT / "docs/how-to/alerts.md").read_text("utf-8")
+
+
 @pytest.mark.parametrize("path", DEPLOY_FILES, ids=name_of)
 def test_sample_deployment_files_enable_authentication_for_the_web_server(path: Path) -> None:
     text = path.read_text("utf-8")

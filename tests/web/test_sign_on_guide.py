@@ -20,13 +20,14 @@ from tests.web.test_behind_proxy import free_address, proxied, relet_web
 
 pytestmark = [pytest.mark.system, pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)]
 
+MANUAL = [ROOT / "docs/how-to/dashboard.md", ROOT / "docs/reference/dashboard.md"]
 PAGES = "/relet/admin/workers"
 WHOAMI = "/relet/api/v1/whoami"
 FORGED = {"x-forwarded-user": "eve", "x-forwarded-groups": "platform"}
 
 
 def documented(word: str) -> str:
-    (text,) = [one.text for one in blocks_of(ROOT / "docs/how-to/dashboard.md") if word in one.text]
+    (text,) = [one.text for page in MANUAL for one in blocks_of(page) if word in one.text]
     return text
 
 
