@@ -79,6 +79,13 @@ def test_link_to_a_section_that_has_moved_still_works(link: str) -> None:
     assert leads_somewhere(link, ROOT / "README.md")
 
 
+def test_link_may_lead_to_an_explicit_anchor_outside_code(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text('# Title\n\n<a id="old"></a><a id="older"></a>It has moved.\n\n```text\n<a id="code"></a>\n```\n')
+    found = [name for name in ("title", "old", "older", "code", "other") if leads_somewhere(f"#{name}", page)]
+    assert found == ["title", "old", "older"]
+
+
 def test_every_page_can_be_reached_from_the_readme() -> None:
     seen: set[Path] = set()
     to_see = [ROOT / "README.md"]
