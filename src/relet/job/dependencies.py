@@ -98,9 +98,10 @@ def _order_duplicates(jobs: Iterable[NewJob], graph: dict[bytes, set[bytes]]) ->
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
-    """Return {job id: the ids that must finish before that job}, and {batch id: the ids of the batch's jobs}.
+    """Return the dependency graph, as {job id: the ids that must finish before that job}.
 
-    A job waits for its parents, and also for the previous job with its order key.
+    A job waits for its parents, and also for the previous job with its order key. If it waits for a whole batch, the
+    graph also has an entry {batch id: the ids of the batch's jobs}.
     """
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}

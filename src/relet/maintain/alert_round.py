@@ -20,7 +20,7 @@ from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
 HOLD_US = 2 * MINUTE
-"""How long a process locks a channel to send one message. If that process dies, another may take over afterwards."""
+"""How long a process locks a channel to send one message. If the process dies, the lock expires after this time."""
 MAX_RETRY_US = 2 * MINUTE
 COUNT_CAP = 10_000
 
@@ -51,7 +51,7 @@ class AlertRound:
             store.encryption.concealing = True
 
     def run(self) -> None:
-        """Send alerts to each channel that is due. Failing ones come last, so that their timeouts delay no others."""
+        """Send alerts to each due channel. Failing channels come last, so that their timeouts delay no others."""
         for channel in sorted(self._store.alert_channels(), key=lambda channel: bool(channel.error)):
             if channel.is_due and can_send(channel.kind):
                 self._serve(channel)

@@ -220,7 +220,7 @@ class ComponentSandbox(Sandbox):
 
 
 class _Pollables:
-    """The timers that a component can wait for, each stored as a deadline on the monotonic clock."""
+    """The timers that a component can wait for, which WASI calls pollables. Each is a monotonic-clock deadline."""
 
     def __init__(self, aborted: threading.Event) -> None:
         self._aborted = aborted

@@ -198,7 +198,7 @@ def checked_events(events: Iterable[str]) -> tuple[str, ...]:
 
 
 def checked_url(url: str) -> str:
-    """Validate and return a webhook URL. Raises UsageError. Its IP address is checked only when connecting."""
+    """Validate and return a webhook URL. Raises UsageError. The host's IP address is checked only when connecting."""
     flaw = url_problem(url)
     if flaw:
         raise field_error("url", f"The webhook address {shown(url)} cannot be used: {flaw}.")
