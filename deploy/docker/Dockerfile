@@ -10,6 +10,7 @@
 FROM python:3.13-slim-bookworm AS build
 WORKDIR /build
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY docs/i-want-to.md docs/
 COPY src src
 RUN python -m venv /opt/relet \
     && /opt/relet/bin/pip install --no-cache-dir '.[postgres,web,uvloop,cluster]'

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
+import sys
 import zipfile
 from pathlib import Path
 
@@ -14,11 +16,13 @@ import yaml
 from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
+from tests.docs.pages import blocks_of
 from tests.support.postgres_session import ROOM, SCRATCH_ROOM
 from tests.support.programs import require_program
 
 ROOT = Path(__file__).parents[2]
 HOME = "https://github.com/example/relet"
+GUIDE = ROOT / "docs/i-want-to.md"
 TARGET = re.compile(r'(?:\]\(|src="|srcset=")([^)"#]+)')
 
 
@@ -64,9 +68,50 @@ def test_wheel_built_from_the_sdist_contains_every_source_file_and_the_project_u
     with zipfile.ZipFile(wheel) as built:
         assert {str(path.relative_to(ROOT / "src")) for path in sources} <= set(built.namelist())
         metadata = built.read(next(name for name in built.namelist() if name.endswith("/METADATA"))).decode()
+        guide = built.read("relet/GUIDE.md").decode()
+    assert TARGET.findall(guide) == [
+        f"{HOME}/blob/HEAD/docs/{path}" for path in TARGET.findall(GUIDE.read_text("utf-8"))
+    ]
     assert f"Project-URL: Source, {HOME}" in metadata
     assert "pip install 'relet[" in metadata
     assert "not on PyPI" not in metadata
+
+
+@pytest.mark.slow
+def test_command_on_the_guide_finds_its_copy_in_a_wheel_built_from_the_files_of_the_docker_image(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PROJECT_URL", raising=False)
+    context, installed = tmp_path / "context", tmp_path / "installed"
+    dockerfile = (ROOT / "deploy/docker/Dockerfile").read_text("utf-8")
+    names = " ".join(re.findall(r"(?m)^COPY (?!--from)(.+) \S+$", dockerfile)).split()
+    assert {f"!{name}" for name in names} <= set((ROOT / "deploy/docker/Dockerfile.dockerignore").read_text().split())
+    for name in names:
+        (context / name).parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ROOT / name).is_dir() else shutil.copy)(ROOT / name, context / name)
+    (wheel,) = WheelBuilder(str(context)).build(directory=str(tmp_path), versions=["standard"])
+    shutil.unpack_archive(wheel, installed, "zip")
+
+    command, *examples = [block.text for block in blocks_of(GUIDE) if not block.hidden]
+    arguments = shlex.split(command.removeprefix("$ python "))
+    environment = {**os.environ, "PYTHONPATH": str(installed)}
+    path = Path(subprocess.check_output([sys.executable, *arguments], cwd=tmp_path, env=environment, text=True).strip())
+
+    assert path.parent == installed / "relet"
+    assert [block.text for block in blocks_of(path)] == [command, *examples]
+    guide = path.read_text("utf-8")
+    assert "<!--" not in guide
+    assert TARGET.findall(guide) == []
+    assert "task (`docs/how-to/tasks.md`)" in guide
+
+
+@pytest.mark.slow
+def test_editable_install_gets_no_guide_that_would_make_a_second_package_folder(tmp_path: Path) -> None:
+    (hook,) = WheelBuilder(str(ROOT)).get_build_hooks(str(tmp_path)).values()
+    build_data = {"force_include": {}}
+    hook.initialize("editable", build_data)
+    hook.finalize("editable", build_data, "")
+    assert build_data == {"force_include": {}}
 
 
 @pytest.mark.slow
