@@ -17,7 +17,7 @@ from tests.atomic.orms import ASYNC_DRIVERS, METADATA, AsyncShop, SqlalchemyShop
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT, blocks_of
 
-GUIDE = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/transactions.md")}
+GUIDE = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/exactly-once.md")}
 
 
 @pytest.fixture(params=[SqlalchemyShop, AsyncShop], ids=["blocking", "async"])

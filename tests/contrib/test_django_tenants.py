@@ -49,7 +49,7 @@ def test_job_does_not_inherit_the_django_tenants_schema_of_the_previous_job(
 
 # ── The hooks of the guide ──
 
-MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/django.md")}
+MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/reference/frameworks.md")}
 
 
 @pytest.mark.slow

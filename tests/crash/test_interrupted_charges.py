@@ -50,7 +50,7 @@ def ship(order_id: int, receipt: str) -> None:
 
 
 def block_with(text):
-    return next(block.text for block in blocks_of(ROOT / "docs/how-to/flow-failures.md") if text in block.text)
+    return next(block.text for block in blocks_of(ROOT / "docs/reference/flows.md") if text in block.text)
 
 
 def test_operator_continues_interrupted_flows_and_each_order_is_charged_once(deployment):
