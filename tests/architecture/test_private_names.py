@@ -41,7 +41,6 @@ INTERNAL = {
     "_open_detached_store",
     "_operator_limits",
     "_option_warnings",
-    "_orm_connections",
     "_pin_store",
     "_require_detached",
     "_resolve_transaction",

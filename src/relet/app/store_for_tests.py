@@ -10,21 +10,29 @@ import weakref
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, cast
+from typing import Protocol, cast
 
 from relet.app.under_test import is_test_running, remove_rolled_back_jobs
 from relet.runtime.forksafe import ProcessLock
 from relet.store.external_tx.application import atomic_transaction
-from relet.store.external_tx.django import find_django_transaction, has_orm_transaction
+from relet.store.external_tx.django import OrmConnections, find_django_transaction, has_orm_transaction
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.rollbacks import Undo, when_rolled_back
 from relet.store.external_tx.transactions import kind_of
 from relet.store.port.values import Enqueued
-
-if TYPE_CHECKING:
-    from relet.app.enqueue import EnqueueMixin
+from relet.store.shared import SharedStore
 
 _IS_INLINE_RUN_HELD = ContextVar("relet_inline_run_held", default=False)
+
+
+class _App(Protocol):
+    _shared_store: SharedStore
+    _store_chosen_by_test: bool
+    _uses_override_store: bool
+
+    def _switch_to_test_store(self) -> None: ...
+    def _delete_on_rollback(self, answers: Sequence[Enqueued]) -> None: ...
+    def _implicit_transaction(self) -> object | None: ...
 
 
 class TestStore:
@@ -47,8 +55,8 @@ class TestStore:
         """Under the test harness, returns the real, steady time at which anything last ran jobs."""
 
     @property
-    def _app(self) -> EnqueueMixin:
-        return cast("EnqueueMixin", self._app_ref())
+    def _app(self) -> _App:
+        return cast("_App", self._app_ref())
 
     @property
     def is_active(self) -> bool:
@@ -88,12 +96,10 @@ class TestStore:
         finally:
             _IS_INLINE_RUN_HELD.reset(token)
 
-    async def is_in_django_transaction(self, find_outbox: Callable[[], object | None] | None) -> bool:
+    async def has_orm_transaction(self, known: OrmConnections, find_outbox: Callable[[], object] | None) -> bool:
         """Return whether async code has a Django transaction open that an enqueue would join in production."""
         location = StoreLocation(self.program_url)
-        return await has_orm_transaction(
-            location, self._app._orm_connections, in_test=True, anywhere=False, find_outbox=find_outbox
-        )
+        return await has_orm_transaction(location, known, in_test=True, anywhere=False, find_outbox=find_outbox)
 
     def follow_django_rollback(self, answers: Sequence[Enqueued]) -> None:
         """Delete these new jobs at the rollback of the Django transaction that they would have joined in production."""
