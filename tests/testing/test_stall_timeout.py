@@ -5,7 +5,6 @@ import pytest
 from relet import App, AsyncFlow, Context, Flow
 from relet.errors import DefinitionError
 from relet.testing import Harness, relet_test
-from tests.support.units import SECOND
 
 STALLED = "stalled: it reported no progress for 1m"
 
@@ -25,7 +24,7 @@ def declare_import(app: App, t: Harness, report=lambda ctx: ctx.progress(50), **
     @app.task(name="import", stall_timeout="1m", **{"retry": 1, **options})
     def import_pages(ctx: Context, pauses: list[int]) -> None:
         for seconds in pauses:
-            t.clock.advance(seconds * SECOND)
+            t.advance(seconds)
             report(ctx)
 
     return import_pages
@@ -85,7 +84,7 @@ def test_flow_restarts_its_time_at_each_saved_step_and_sleeps_freely(app: App, t
     def work(flow: Flow) -> None:
         flow.sleep("2h")
         for number, seconds in enumerate(pauses):
-            flow.step(lambda seconds=seconds: t.clock.advance(seconds * SECOND), name=f"step {number}")
+            flow.step(lambda seconds=seconds: t.advance(seconds), name=f"step {number}")
 
     assert [error for error in errors_of(t, work.enqueue()) if "stalled" in error] == errors
 

@@ -106,9 +106,12 @@ def test(call: Invocation, params: OneAlertChannel) -> AlertChannel:
     error = _send_test(call, channel, destination)
     call.store.record_alert_attempt(channel.name, error)
     if error:
+        proxy = (
+            "Check the setting webhook_proxy. " if call.app.settings.webhook_proxy and channel.kind != "email" else ""
+        )
         raise Refused(
-            f"The test alert to channel {channel.name} failed: {error.rstrip('.')}. If the channel's settings are "
-            "wrong, add it again under the same name to replace them."
+            f"The test alert to channel {channel.name} failed: {error.rstrip('.')}. {proxy}If the channel's settings "
+            "are wrong, add it again under the same name to replace them."
         )
     call.audit.done = 1
     return _read(call, channel.name)

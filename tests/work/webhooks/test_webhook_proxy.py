@@ -45,7 +45,9 @@ def test_alert_reaches_a_receiver_that_only_the_proxy_can_resolve(
     assert "proxy-authorization" not in chat.received[0].headers
 
     monkeypatch.setenv("RELET_WEBHOOK_PROXY", proxy.replace("ann:", "bob:"))
-    assert "the proxy" in cli("alerts", "test", "slack").err
+    refusal = cli("alerts", "test", "slack").err
+    assert "the proxy" in refusal
+    assert "Check the setting webhook_proxy" in refusal
     for command in ("alerts test slack", "alerts ls --json", "audit --json", "status", "doctor"):
         assert PASSWORD not in repr(cli(*command.split()))
 
