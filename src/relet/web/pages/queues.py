@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -12,8 +11,9 @@ from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerAdvice, WorkerInfo
 from relet.rules.limits.breaker import queue_breaker
-from relet.rules.monitoring.run_stats import RunCounters
+from relet.rules.monitoring.run_stats import RunCounters, RunResult
 from relet.runtime.clock import HOUR
+from relet.store.metrics.run_stats import by_queue
 from relet.store.port.rows import QueueRow
 from relet.web.filters import CAP
 from relet.web.pages.job_notes import job_notes
@@ -23,6 +23,8 @@ from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.stats import run_charts
 
 MAX_JOBS = 15
+FEW_RETRIES = 0.2
+"""The share of a queue's runs below which its retries count as few."""
 
 
 class HourStats(NamedTuple):
@@ -58,18 +60,29 @@ def queue_table(request: PageRequest, queues: Sequence[QueueInfo], workers: Sequ
         "queues": queues,
         "slots": {queue.name: slots_for(workers, queue.name) for queue in queues},
         "hours": hours,
-        "failing": request.call.store.insights.failing_queues(),
+        "failing": _failing(request),
         "tripped": {queue.name for queue in queues if queue_breaker(queue.name) in tripped},
     }
 
 
-def _hour_stats(request: PageRequest) -> dict[str, HourStats]:
-    """Return the last hour's statistics by queue. Store errors are ignored, so that the queues are still shown."""
-    by_queue: dict[str, list[RunCounters]] = defaultdict(list)
+def _failing(request: PageRequest) -> set[str]:
+    """Return the queues that fail the health check, except those that had few retries and no dead job in its window."""
+    failing = request.call.store.insights.failing_queues()
+    recent = _recent_runs(request, request.call.app.settings.health_window_us) if failing else {}
+    return failing - {
+        queue for queue, runs in recent.items() if runs.failure_rate < FEW_RETRIES and not runs.of(RunResult.DEAD)
+    }
+
+
+def _recent_runs(request: PageRequest, window_us: int) -> dict[str, RunCounters]:
+    """Return recent statistics by queue. Store errors are ignored, so that the queues are still shown."""
     with suppress(StoreError):
-        for stats in request.call.store.insights.run_stats_totals(request.call.store.now() - HOUR):
-            by_queue[stats.queue].append(stats.figure)
-    totals = {queue: RunCounters.sum(figure.counts for figure in figures) for queue, figures in by_queue.items()}
+        return by_queue(request.call.store.insights.run_stats_totals(request.call.store.now() - window_us))
+    return {}
+
+
+def _hour_stats(request: PageRequest) -> dict[str, HourStats]:
+    totals = _recent_runs(request, HOUR)
     return {
         queue: HourStats(stats.errors, stats.failure_rate, stats.wait.quantile(0.95)) for queue, stats in totals.items()
     }
@@ -80,7 +93,7 @@ def load_detail_page(request: PageRequest) -> PageData:
     workers = _workers(request)
     return {
         "queue": QueueInfo.of(request.call.store.insights.queue(name, CAP)),
-        "failing": request.call.store.insights.failing_queues(),
+        "failing": _failing(request),
         "delayed": _delayed(request),
         "period": range_of(request).name,
         "queue_query": str(PageQuery.of({"queue": name})),
