@@ -26,16 +26,16 @@ def with_full_task_names(call: Invocation, params: TaskFilter) -> TaskFilter:
     """Replace names such as `charge` with `shop.charge`. Raises UsageError if a name fits several tasks."""
 
     def complete(term: Term) -> Term:
-        return term._replace(value=_full_name(call, term.value)) if term.field == "task" else term
+        return term._replace(value=full_task_name(call, term.value)) if term.field == "task" else term
 
     if task := getattr(params, "task", None):
-        params = replace(params, task=_full_name(call, task))
+        params = replace(params, task=full_task_name(call, task))
     clauses = parse_search(getattr(params, "search", None) or "")
     completed = tuple(tuple(map(complete, clause)) for clause in clauses)
     return params if completed == clauses else replace(params, search=format_search(completed))
 
 
-def _full_name(call: Invocation, name: str) -> str:
+def full_task_name(call: Invocation, name: str) -> str:
     if "." in name or name in call.loaded_tasks:
         return name
     known = stored_names(call.store)["task"] | {*call.loaded_tasks}

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, tzinfo
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -23,17 +23,19 @@ from relet.formats.moment import from_at
 from relet.formats.redact import redact
 from relet.job.state import State
 from relet.job.steps import LOG_FIELD, UNDO_SUFFIX
-from relet.operations.flows import FlowPage
+from relet.operations.flows import FlowPage, ListFlows
 from relet.operations.jobs import ShownJob
+from relet.operations.perform import convert_input
+from relet.operations.stored_names import full_task_name
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.jobs import JobInfo, LogEntry
 from relet.records.record import Data, Record, RedactedText, Value, decode_object, to_output
 from relet.rules.limits.customer import argument
 from relet.store.port.page import MAX_PAGE_SIZE
-from relet.web.filters import absolute
+from relet.web.filters import CAP, absolute
 from relet.web.pages.job_notes import job_notes, join_streamed
-from relet.web.pages.page import Page, PageData, PageRequest, in_range, with_range
+from relet.web.pages.page import Page, PageData, PageRequest, in_range, range_start_at, with_range
 from relet.web.pages.timeline import Timeline, TimelineRow, TimelineSpan, related_job_rows, timeline
 
 MAX_STEP_ROWS = 200
@@ -221,6 +223,12 @@ def _load_flows(request: PageRequest) -> PageData:
     return {"flows": [(flow, jobs.get(flow.id.bytes)) for flow in page.flows], "notes": notes, "next": page.next}
 
 
+def _load_counts(request: PageRequest) -> PageData:
+    params = cast("ListFlows", convert_input(_filters(request), ListFlows))
+    task = full_task_name(request.call, params.task) if params.task else ""
+    return {"counts": request.call.store.insights.count_flows(task, range_start_at(request), CAP)}
+
+
 PAGES = (
     Page(
         "flows",
@@ -228,7 +236,7 @@ PAGES = (
         "Flows",
         "flows.list",
         lambda request: {"filters": with_range(request, _filters(request))},
-        {"list": _load_flows},
+        {"list": _load_flows, "chips": _load_counts},
         key="f",
         group="Work",
     ),

@@ -191,16 +191,19 @@ def with_range(request: PageRequest, filters: Mapping[str, Any]) -> dict[str, An
     return {**filters, "range": name} if (name := request.param("range")) in RANGES else dict(filters)
 
 
+def range_start_at(request: PageRequest) -> int:
+    """Return the start of a list's selected time range, or 0 if none is selected."""
+    chosen = RANGES.get(request.query.get("range", ""))
+    return request.call.store.now() - chosen.steps * chosen.step_us if chosen else 0
+
+
 def in_range(request: PageRequest, page: P, noun: str, time_field: str) -> P:
     """Drop the records that are older than the selected time range from one page of results, sorted newest first.
 
     `noun` is the attribute of `page` that holds the records, such as "jobs". `time_field` is the attribute of a record
     that holds its timestamp.
     """
-    chosen = RANGES.get(request.query.get("range", ""))
-    if chosen is None:
-        return page
-    since = from_at(request.call.store.now() - chosen.steps * chosen.step_us)
+    since = from_at(range_start_at(request))
     rows = getattr(page, noun)
     in_time_range = [row for row in rows if getattr(row, time_field) >= since]
     return page if len(in_time_range) == len(rows) else replace(page, **{noun: in_time_range}, next=None)
