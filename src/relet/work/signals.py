@@ -39,28 +39,23 @@ The supervisor signals both the worker and its launcher, and a launcher such as 
 """
 
 
-class Stoppable(Protocol):
-    """A running worker that can be shut down."""
+class SignalledWorker(Protocol):
+    """A worker that can be started and shut down."""
 
+    def start(self) -> None: ...
     def drain(self, grace: Duration | None = None) -> None: ...
     def hurry(self) -> None: ...
     def stop(self) -> None: ...
     def wait(self) -> bool: ...
 
 
-class Startable(Stoppable, Protocol):
-    """A worker that has not been started yet."""
-
-    def start(self) -> None: ...
-
-
-def run_until_signal(worker: Startable) -> None:
+def run_until_signal(worker: SignalledWorker) -> None:
     """Start the worker and block until it shuts down, by itself or because of SIGTERM or SIGINT.
 
     No signal handlers are installed when this is called outside the main thread.
     """
 
-    def begin() -> Stoppable:
+    def begin() -> SignalledWorker:
         worker.start()
         return worker
 
@@ -85,7 +80,7 @@ class WorkerLifecycle:
 
     def __init__(
         self,
-        start_worker: Callable[[], Stoppable],
+        start_worker: Callable[[], SignalledWorker],
         on_action: Callable[[str], None] = lambda _: None,
         clock: Clock | None = None,
     ) -> None:
@@ -97,7 +92,7 @@ class WorkerLifecycle:
         self._start_worker = start_worker
         self._on_action = on_action
         self._pending_actions: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._workers: list[Stoppable] = []
+        self._workers: list[SignalledWorker] = []
         self._paused = False
         self._default_sigterm: DefaultSigtermInForks | None = None
         self._clock = clock or SystemClock()

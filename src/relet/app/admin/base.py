@@ -21,14 +21,10 @@ PAGE = 500
 """The number of jobs or other records to read or change in one request when working through a long list."""
 
 
-AdminApp = HandleApp
-"""A protocol with the parts of `App` that `app.queues`, `app.jobs` and similar objects use."""
-
-
 class AdminNamespace:
     """The base class of the app's administration attributes, such as `app.queues`."""
 
-    def __init__(self, app: AdminApp) -> None:
+    def __init__(self, app: HandleApp) -> None:
         self._app = app
 
 
@@ -37,7 +33,7 @@ class Handle:
 
     _noun: ClassVar[str]
 
-    def __init__(self, app: AdminApp, name: str) -> None:
+    def __init__(self, app: HandleApp, name: str) -> None:
         self._app = app
         self.name = name
 

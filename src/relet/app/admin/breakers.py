@@ -21,7 +21,7 @@ from threading import Condition
 from types import TracebackType
 from typing import Any, Self
 
-from relet.app.admin.base import AdminApp
+from relet.app.handles import HandleApp
 from relet.app.tasks.task import Task
 from relet.errors import StoreError, UsageError
 from relet.formats.duration import Duration
@@ -60,7 +60,7 @@ The entry is None for an ordinary call. For the trial call of a half-open circui
 class Circuit:
     """One circuit breaker, as `app.breakers["name"]` returns it."""
 
-    def __init__(self, app: AdminApp, name: str, calls: Callable[[str], BreakerCalls]) -> None:
+    def __init__(self, app: HandleApp, name: str, calls: Callable[[str], BreakerCalls]) -> None:
         self._app = app
         self.name = name
         self._calls_of = calls
@@ -149,7 +149,7 @@ class Circuit:
 class Breakers:
     """Use `app.breakers` to list the circuit breakers, or to get one by name: `app.breakers["name"]`."""
 
-    def __init__(self, app: AdminApp) -> None:
+    def __init__(self, app: HandleApp) -> None:
         self._app = app
         self._calls: dict[tuple[str, str], BreakerCalls] = {}
         self._writers: dict[str, BackgroundWriter] = {}
@@ -268,7 +268,7 @@ class BreakerCalls:
     tests whether the service has recovered.
     """
 
-    def __init__(self, app: AdminApp, name: str, writer: BackgroundWriter) -> None:
+    def __init__(self, app: HandleApp, name: str, writer: BackgroundWriter) -> None:
         self._app = app
         self._name = name
         self._writer = writer

@@ -23,8 +23,9 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.app.admin.base import AdminApp, Handle, Handles
+from relet.app.admin.base import Handle, Handles
 from relet.app.enqueue import EnqueueMixin
+from relet.app.handles import HandleApp
 from relet.app.new_jobs import build_job_by_name, check_calls
 from relet.app.tasks.options import CallOptions, check_option_names
 from relet.app.tasks.routine import WhenOptions, build_schedule, with_default_zone
@@ -59,7 +60,7 @@ class RoutineHandle(Handle):
     kind = ScheduleKind.ROUTINE
     _noun = "Routine"
 
-    def __init__(self, app: AdminApp, name: str) -> None:
+    def __init__(self, app: HandleApp, name: str) -> None:
         super().__init__(app, name)
         self._operations = schedules.operations_for(self.kind)
 
@@ -218,7 +219,7 @@ class ScheduleHandle(RoutineHandle):
     kind = ScheduleKind.SCHEDULE
     _noun = "Schedule"
 
-    def __init__(self, app: AdminApp, name: str, changed: bool | None = None) -> None:
+    def __init__(self, app: HandleApp, name: str, changed: bool | None = None) -> None:
         super().__init__(app, name)
         self.changed = changed
         """On the result of `app.schedules.upsert`, whether that call created the schedule or changed it.
@@ -418,7 +419,7 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
 T = TypeVar("T")
 
 
-def change_schedule(admin_app: AdminApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
+def change_schedule(admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
     """Call `change`, which runs an operation on the schedule `name`."""
     app = cast("EnqueueMixin", admin_app)
     if (joined := _joined(app, name, tx)) is None:
@@ -426,7 +427,7 @@ def change_schedule(admin_app: AdminApp, name: str, tx: object | None, change: C
     return call_joined(app._transaction_writer, joined, partial(_through, app, change))
 
 
-async def achange_schedule(admin_app: AdminApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
+async def achange_schedule(admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
     """The async version of `change_schedule`."""
     app = cast("EnqueueMixin", admin_app)
     if (joined := _joined(app, name, tx)) is None:

@@ -12,9 +12,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
 from threading import Lock, get_ident
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from relet.runtime.threads import Thread
+
+if TYPE_CHECKING:
+    from relet.store.port.store import StoreTransaction
 
 _ACTING_FOR: ContextVar[int] = ContextVar("relet_asker", default=0)
 
@@ -81,15 +84,7 @@ def run_in_own_thread(call: Callable[[], T]) -> Future[T]:
     return future
 
 
-class OpenTransaction(Protocol):
-    """An open transaction that can be handed to another thread."""
-
-    def take_over(self, thread: int) -> None:
-        """Record that `thread` is now responsible for ending the transaction."""
-        ...
-
-
-L = TypeVar("L", bound=OpenTransaction)
+L = TypeVar("L", bound="StoreTransaction")
 
 
 async def begin_in_own_thread(begin: Callable[[], L], undo: Callable[[], object]) -> L:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, jitter, pause
@@ -12,17 +12,9 @@ from relet.store.db.call_timer import current_timer
 from relet.store.db.db_connection import DbConnection, Deadlocked, Overtaken, Row, Tx
 from relet.store.port.isolation import NO_LIMIT, Isolation, Selection
 
-
-class HasRealClock(Protocol):
-    """A store that has a clock for timing the waits between retries (see `retry_transient`)."""
-
-    real_clock: Clock
-    """The clock that measures waits. They take real time even if the store's own clock is a manual test clock."""
-
-
 P = ParamSpec("P")
 R = TypeVar("R")
-S = TypeVar("S", bound=HasRealClock)
+S = TypeVar("S", bound="StoreMethods")
 
 BatchWork = Callable[[Tx, Selection], R]
 """A function that does one batch of background work, such as deleting old jobs, in a transaction.
@@ -87,6 +79,7 @@ class StoreMethods:
 
     _db: DbConnection
     real_clock: Clock
+    """The clock that measures waits. They take real time even if the store's own clock is a manual test clock."""
     _in_bulk_transaction = False
     """Whether the open long transaction belongs to a bulk action, and not to an application."""
     isolation = Isolation()

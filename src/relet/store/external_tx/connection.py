@@ -35,8 +35,8 @@ class AfterCommit(Protocol):
     def __call__(self, sql: str, params: Params, /) -> None: ...
 
 
-class ExternalConnection(Protocol):
-    """An adapter for the caller's blocking database connection. The driver's or ORM's errors pass through unchanged."""
+class ConnectionAdapter(Protocol):
+    """An adapter for the caller's database connection. The driver's or ORM's errors pass through unchanged."""
 
     @property
     def engine(self) -> Engine: ...
@@ -45,6 +45,17 @@ class ExternalConnection(Protocol):
     def endpoint(self) -> Endpoint:
         """The address of a connection to PostgreSQL."""
         ...
+
+    def require_transaction(self) -> None:
+        """Raise UsageError unless writes will be part of the caller's transaction.
+
+        If a blocking driver or ORM would begin a transaction implicitly, begin it now.
+        """
+        ...
+
+
+class ExternalConnection(ConnectionAdapter, Protocol):
+    """An adapter for the caller's blocking database connection."""
 
     @property
     def in_transaction(self) -> bool:
@@ -56,13 +67,6 @@ class ExternalConnection(Protocol):
         """A function that schedules a statement for after the caller's commit, or None if the library has no hook."""
         ...
 
-    def require_transaction(self) -> None:
-        """Raise UsageError unless writes will be part of the caller's transaction.
-
-        If the database driver or ORM would begin a transaction implicitly, begin it now.
-        """
-        ...
-
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         """Run one statement with `:name` parameters, and return its rows, if any."""
         ...
@@ -72,20 +76,8 @@ class ExternalConnection(Protocol):
         ...
 
 
-class AsyncExternalConnection(Protocol):
-    """An adapter for the caller's async database connection. The driver's or ORM's errors pass through unchanged."""
-
-    @property
-    def engine(self) -> Engine: ...
-
-    @property
-    def endpoint(self) -> Endpoint:
-        """The address of a connection to PostgreSQL."""
-        ...
-
-    def require_transaction(self) -> None:
-        """Raise UsageError unless writes will be part of the caller's transaction."""
-        ...
+class AsyncExternalConnection(ConnectionAdapter, Protocol):
+    """An adapter for the caller's async database connection."""
 
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         """Run one statement with `:name` parameters, and return its rows, if any."""

@@ -36,54 +36,6 @@ else:
     Store = Insights = Any
 
 
-class EffectsTransaction(Protocol):
-    """A transaction in the store's database in which a running task writes its own data.
-
-    It ends when `settle` writes the outcome of the run. The task's writes through `connection` and that outcome are
-    committed together or not at all, so they take effect exactly once.
-    """
-
-    @property
-    def connection(self) -> Any:
-        """The driver's connection (psycopg, apsw or sqlite3), inside the transaction. Do not commit or close it."""
-        ...
-
-    @property
-    def store(self) -> Store:
-        """A `Store` whose methods run inside this transaction while the transaction is open."""
-        ...
-
-    def take_over(self, thread: int) -> None:
-        """Record which thread will commit or roll back this transaction.
-
-        The store can then detect a deadlock in which that thread would wait for its own transaction to end.
-        """
-        ...
-
-    def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Write the outcome of the run together with the job's logs, progress and usage, and commit.
-
-        Any result other than ACCEPTED means that the transaction was rolled back. Updates that were already written are
-        skipped. Raises UsageError if one of the task's statements has failed and aborted the transaction.
-        """
-        ...
-
-    def commit(self) -> None:
-        """Commit the transaction without marking the job as finished.
-
-        A flow does this after one of its steps, once the step's result has been written through `self.store`.
-        """
-        ...
-
-    def roll_back(self) -> None:
-        """Roll the transaction back. Calling this again is harmless."""
-        ...
-
-    def is_connection_loss(self, error: BaseException) -> bool:
-        """Return whether this error comes from a lost connection to the store, and so is not the task's fault."""
-        ...
-
-
 class StoreTransaction(Protocol):
     """A transaction in the store's database, in which the application can also write to its own tables."""
 
@@ -98,7 +50,10 @@ class StoreTransaction(Protocol):
         ...
 
     def take_over(self, thread: int) -> None:
-        """Record which thread will end this transaction, as `EffectsTransaction.take_over` does."""
+        """Record which thread will commit or roll back this transaction.
+
+        The store can then detect a deadlock in which that thread would wait for its own transaction to end.
+        """
         ...
 
     def commit(self) -> None:
@@ -107,6 +62,29 @@ class StoreTransaction(Protocol):
 
     def roll_back(self) -> None:
         """Roll the transaction back. Calling this again is harmless."""
+        ...
+
+
+class EffectsTransaction(StoreTransaction, Protocol):
+    """A transaction in the store's database in which a running task writes its own data.
+
+    It ends when `settle` writes the outcome of the run. The task's writes through `connection` and that outcome are
+    committed together or not at all, so they take effect exactly once.
+
+    `commit` ends it without marking the job as finished. A flow does this after one of its steps, once the step's
+    result has been written through `store`.
+    """
+
+    def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
+        """Write the outcome of the run together with the job's logs, progress and usage, and commit.
+
+        Any result other than ACCEPTED means that the transaction was rolled back. Updates that were already written are
+        skipped. Raises UsageError if one of the task's statements has failed and aborted the transaction.
+        """
+        ...
+
+    def is_connection_loss(self, error: BaseException) -> bool:
+        """Return whether this error comes from a lost connection to the store, and so is not the task's fault."""
         ...
 
 

@@ -18,7 +18,7 @@ from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import DbConnection, Tx, run_script
 from relet.store.db.secret_columns import JOB, TABLES, SecretColumn, Table
-from relet.store.port.encryption import Encryption, Scanned
+from relet.store.port.encryption import Scanned
 from relet.store.port.page import LAST_ID, page_size
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class EncryptionMethods(StoreMethods):
         self._db.cipher = Cipher(setting)
 
     @property
-    def encryption(self) -> Encryption | None:
+    def encryption(self) -> Cipher | None:
         """The encryption state of this connection, or None if no keys are set."""
         return self._db.cipher
 
