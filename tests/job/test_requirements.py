@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.job.requirements import offers, parse, satisfied, tokens
+from relet.job.requirements import offers, parse, tokens
 
 WORDS = st.text(st.characters(codec="ascii", categories=("L", "N")), min_size=1, max_size=8)
 NEEDS = st.dictionaries(WORDS, st.one_of(WORDS, st.booleans(), st.integers(-(2**63), 2**63 - 1)), max_size=5)
@@ -34,11 +34,11 @@ def test_worker_can_declare_several_values_for_one_capability() -> None:
 
 def test_job_can_run_only_on_a_worker_that_has_all_the_capabilities_it_requires() -> None:
     worker = offers({"gpu": ["a100", "h100"], "region": "eu"})
-    assert satisfied(tokens({}), worker)
-    assert satisfied(tokens({"gpu": "h100", "region": "eu"}), worker)
-    assert not satisfied(tokens({"gpu": "h100", "region": "us"}), worker)
-    assert not satisfied(tokens({"gpu": "a100", "spot": True}), worker)
-    assert not satisfied(tokens({"gpu": "a100"}), offers({}))
+    assert worker.issuperset(tokens({}))
+    assert worker.issuperset(tokens({"gpu": "h100", "region": "eu"}))
+    assert not worker.issuperset(tokens({"gpu": "h100", "region": "us"}))
+    assert not worker.issuperset(tokens({"gpu": "a100", "spot": True}))
+    assert not offers({}).issuperset(tokens({"gpu": "a100"}))
 
 
 @pytest.mark.parametrize(
@@ -61,15 +61,7 @@ def test_worker_capabilities_can_be_given_as_a_string_or_a_dictionary(
     needs: dict[str, Any],
 ) -> None:
     assert parse(",".join(tokens(needs))) == tokens(needs)
-    assert satisfied(tokens(needs), offers(needs))
-
-
-@pytest.mark.slow
-@given(NEEDS, NEEDS)
-def test_worker_qualifies_exactly_when_the_required_capabilities_are_a_subset_of_its_own(
-    needs: dict[str, Any], given: dict[str, Any]
-) -> None:
-    assert satisfied(tokens(needs), offers(given)) == (set(tokens(needs)) <= offers(given))
+    assert offers(needs).issuperset(tokens(needs))
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,6 @@ therefore never claim it. A flow without such a requirement has version 1.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from collections.abc import Set as AbstractSet
 
 from relet.errors import UsageError
 from relet.formats.names import label_name
@@ -65,11 +64,6 @@ def parse(text: str) -> tuple[str, ...]:
     parts = [part.strip() for part in text.split(",")]
     pairs = [part.partition("=") for part in parts if part]
     return tuple(sorted({_token(key.strip(), value.strip() if equals else True) for key, equals, value in pairs}))
-
-
-def satisfied(needs: Iterable[str], offers: AbstractSet[str]) -> bool:
-    """Return whether a worker's capabilities (`offers`) include all of a job's requirements (`needs`)."""
-    return all(need in offers for need in needs)
 
 
 def _as_iterable(values: Scalar | Iterable[Scalar]) -> Iterable[Scalar]:

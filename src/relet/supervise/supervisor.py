@@ -15,7 +15,7 @@ from selectors import EVENT_READ, DefaultSelector
 from types import FrameType
 
 from relet.errors import Refused, SettingsError
-from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter
+from relet.runtime.clock import MS, SECOND, SystemClock, jitter
 from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.control import ControlSocket, Reload, Reply, Request
@@ -47,7 +47,6 @@ class Supervisor:
         state_dir: StateDirectory,
         printer: Printer,
         emit: Emitter,
-        clock: Clock | None = None,
         *,
         patient: bool = False,
         follower: ReleaseFollower | None = None,
@@ -57,7 +56,7 @@ class Supervisor:
         The supervisor normally exits once all programs have finished or failed permanently. With `patient=True`, it
         keeps running and waits for a reload. With a `follower`, each reload first follows a link to the new release.
         """
-        self.clock = clock or SystemClock()
+        self.clock = SystemClock()
         self._state_dir = state_dir
         self._printer = printer
         self._emit = emit

@@ -8,7 +8,7 @@ An oversized payload is refused before it is parsed, because parsing takes many 
 from __future__ import annotations
 
 import codecs
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from hashlib import blake2b
 from itertools import groupby
@@ -32,8 +32,6 @@ ROOT = "/api/v1"
 KEY_HEADER = "idempotency-key"
 REASON_HEADER = "x-relet-reason"
 JSON = "application/json"
-
-Handler = Callable[[Request], Awaitable[Response]]
 
 PAYLOAD_FIELDS = ("args", "patch", "value")
 """The fields of the API's requests that hold a job's arguments or an event's value."""

@@ -27,7 +27,6 @@ from pkgutil import resolve_name
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 TERM = b"T"
-KILL = b"K"
 RUN_JOBS = "relet.work.executors.child_main:serve_jobs"
 """The function that a child process runs unless the worker names another, as `module:function`."""
 ROUNDS = 20

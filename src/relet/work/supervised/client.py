@@ -7,7 +7,7 @@ used when there is no supervisor.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, MutableMapping
+from collections.abc import MutableMapping
 from contextlib import suppress
 from socket import socket
 from typing import Protocol
@@ -55,13 +55,9 @@ class SupervisorClient:
     A report is sent at each change and once a second.
     """
 
-    def __init__(
-        self, sock: socket, supervised: Supervised, force_exit: Callable[[], None] = lambda: os._exit(1)
-    ) -> None:
-        """`force_exit` is called if the supervisor dies and this process does not shut down in time."""
+    def __init__(self, sock: socket, supervised: Supervised) -> None:
         self._socket = sock
         self._supervised = supervised
-        self._force_exit = force_exit
         self._frames = FrameDecoder()
         self._unsent = b""
         self._wake = Wake()
@@ -128,7 +124,7 @@ class SupervisorClient:
         if not self._supervised.wait(grace_us / SECOND):
             self._supervised.obey(StopWorker())
         pause(FORCE_EXIT_DELAY_US)
-        self._force_exit()
+        os._exit(1)
 
 
 def inherited_supervisor_socket(environ: MutableMapping[str, str]) -> socket | None:
