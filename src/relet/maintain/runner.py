@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from threading import Condition, Lock
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ from relet.runtime.threads import Thread
 from relet.store.connections.connectivity import Connectivity, mark_worker_thread
 from relet.store.db.quarantine import Quarantine
 from relet.store.port.isolation import Isolation
-from relet.store.port.store import Store
+from relet.store.port.store import Store, close_quietly
 
 FIRST_RETRY_US = SECOND // 5
 MAX_TASK_RETRY_US = 5 * SECOND
@@ -240,9 +240,7 @@ class MaintenanceRunner:
     def _close(self) -> None:
         with self._store_lock:
             store, self._store = self._store, None
-        if store is not None:
-            with suppress(StoreError):
-                store.close()
+        close_quietly(store)
 
 
 def _has_more_work(name: str, delay_us: int | None) -> bool:

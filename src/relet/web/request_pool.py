@@ -23,7 +23,7 @@ from relet.app import App
 from relet.errors import StoreError, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.threads import ThreadPoolExecutor
-from relet.store.port.store import Store
+from relet.store.port.store import Store, close_quietly
 from relet.web.decryption import DecryptionGuard
 
 T = TypeVar("T")
@@ -136,9 +136,7 @@ class RequestPool:
             yield store
         except StoreError:
             broken, store = store, None
-            if broken is not None:
-                with suppress(StoreError):
-                    broken.close()
+            close_quietly(broken)
             raise
         finally:
             self._idle.put(store)
@@ -164,9 +162,7 @@ async def _await_result(
 def _close_idle(idle: LifoQueue[Store | None]) -> None:
     """Close the connections that are not in use."""
     for store in [idle.get_nowait() for _ in range(idle.qsize())]:
-        if store is not None:
-            with suppress(StoreError):
-                store.close()
+        close_quietly(store)
         idle.put(None)
 
 

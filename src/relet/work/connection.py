@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from struct import error as StructError  # noqa: N812  `struct.error` is a class despite its lower-case name
 
 from relet.errors import (
     Contended,
     OutcomeUnknown,
     SchemaMismatch,
-    StoreError,
     StoreFull,
     StoreUnavailable,
     Unstorable,
@@ -19,7 +18,7 @@ from relet.errors import (
 from relet.formats.textsafe import describe
 from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Connectivity, mark_worker_thread
-from relet.store.port.store import Store
+from relet.store.port.store import Store, close_quietly
 from relet.work.claiming.actions import Failure
 
 UNAVAILABLE_ERRORS = (StoreUnavailable, StoreFull, Contended, SchemaMismatch)
@@ -102,9 +101,7 @@ class WorkerConnection:
     def close(self) -> None:
         """Close the connection. The next use opens a new one."""
         store, self.opened = self.opened, None
-        if store is not None:
-            with suppress(StoreError):
-                store.close()
+        close_quietly(store)
 
 
 def classify_error(error: Exception) -> Failure:

@@ -48,7 +48,7 @@ from relet.runtime.threads import Thread
 from relet.store.open import open_store
 from relet.store.port import values
 from relet.store.port.rows import BreakerRow
-from relet.store.port.store import Store
+from relet.store.port.store import Store, close_quietly
 
 ACTIVE_CALL_TOKENS: ContextVar[tuple[bytes | None, ...]] = ContextVar("relet_passes", default=())
 """A stack with one entry for each `with breaker:` block that the current code is inside, innermost last.
@@ -241,9 +241,7 @@ class BackgroundWriter:
                 future.set_result(action(store))
             except BaseException as error:  # noqa: BLE001  the error is passed to the caller through the future
                 future.set_exception(error)
-        if store is not None:
-            with suppress(StoreError):
-                store.close()
+        close_quietly(store)
 
     def _next_action(self) -> tuple[Future[Any], Callable[[Store], Any]] | None:
         with self._changed:

@@ -166,10 +166,9 @@ class BreakerMethods(StoreMethods, ABC):
         """
         with self._db.write() as tx:
             now = now_in(tx)
-            row = _lock_breaker(tx, breaker)
-            return (
-                None if row is None else _write_status(tx, row, force_open(row.status, now, probe_at, reason), by, now)
-            )
+            if (row := _lock_breaker(tx, breaker)) is None:
+                return None
+            return _write_status(tx, row, force_open(row.status, now, probe_at, reason), by, now)
 
     @retry_transient
     def close_breaker(self, breaker: str, by: str, *, forget: bool = False) -> BreakerRow | None:
@@ -182,12 +181,9 @@ class BreakerMethods(StoreMethods, ABC):
         """
         with self._db.write() as tx:
             now = now_in(tx)
-            row = _lock_breaker(tx, breaker)
-            return (
-                None
-                if row is None
-                else _write_status(tx, row, BreakerFacts() if forget else close_and_reset(row.status), by, now)
-            )
+            if (row := _lock_breaker(tx, breaker)) is None:
+                return None
+            return _write_status(tx, row, BreakerFacts() if forget else close_and_reset(row.status), by, now)
 
 
 class BreakerReading(StoreMethods):

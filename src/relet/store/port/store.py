@@ -20,8 +20,10 @@ These rules apply to all methods:
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
+from relet.errors import StoreError
 from relet.job.job import ClaimKey
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.port.values import JobUpdates, Notification
@@ -34,6 +36,13 @@ if TYPE_CHECKING:
     Insights = RelationalInsights
 else:
     Store = Insights = Any
+
+
+def close_quietly(store: Store | None) -> None:
+    """Close a connection, if there is one. Ignore a StoreError, because the connection may be broken already."""
+    if store is not None:
+        with suppress(StoreError):
+            store.close()
 
 
 class StoreTransaction(Protocol):

@@ -105,8 +105,7 @@ class FlowMethods(EventRetentionMethods, ABC):
         Nothing is written unless the worker still owns the flow's job, which `record` identifies.
         """
         with self._db.write() as tx:
-            tx.all("session_lock_shared", session_id=session_id)
-            (answer,) = write_records(tx, session_id, [record])
+            answer = _write_record(tx, session_id, record)
             return answer if answer.row is None else replace(answer, row=keep_earliest_event(tx, rows))
 
     @retry_transient
@@ -117,8 +116,7 @@ class FlowMethods(EventRetentionMethods, ABC):
         of the current iteration is unfinished.
         """
         with self._db.write() as tx:
-            tx.all("session_lock_shared", session_id=session_id)
-            (answer,) = write_records(tx, session_id, [record])
+            answer = _write_record(tx, session_id, record)
             if answer.row is not None:
                 begin_next_round(tx, record, next_round)
             return answer
@@ -134,8 +132,7 @@ class FlowMethods(EventRetentionMethods, ABC):
     ) -> Recorded:
         """Make a rerun continue the loops from `earlier_mailboxes`, provided that the worker still owns its job."""
         with self._db.write() as tx:
-            tx.all("session_lock_shared", session_id=session_id)
-            (answer,) = write_records(tx, session_id, [record])
+            answer = _write_record(tx, session_id, record)
             if answer.row is not None:
                 inherit_cursors(tx, record.row.job_id, mailboxes)
             return answer
@@ -151,8 +148,7 @@ class FlowMethods(EventRetentionMethods, ABC):
         with self._db.write() as tx:
             if has_unread := has_unread_events(tx, record.row, last_keys):
                 lock_keys_ahead(tx, [rerun])
-            tx.all("session_lock_shared", session_id=session_id)
-            (answer,) = write_records(tx, session_id, [record])
+            answer = _write_record(tx, session_id, record)
             enqueued = ensure_rerun(tx, record.row, rerun) if has_unread and answer.row is not None else []
         if enqueued:
             self._resolve_after_commit([rerun], enqueued)
@@ -299,3 +295,10 @@ def _run_for_jobs(statements: Sequence[str], rows: Sequence[Params], tx: Tx, sel
     chosen = selection.take(rows, "job", lambda row: row["job_id"])
     for name in statements:
         tx.each(name, chosen)
+
+
+def _write_record(tx: Tx, session_id: bytes, record: StepRecord) -> Recorded:
+    """Lock the worker's session, and write the record if that worker still owns the flow's job."""
+    tx.all("session_lock_shared", session_id=session_id)
+    (answer,) = write_records(tx, session_id, [record])
+    return answer

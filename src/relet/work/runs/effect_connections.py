@@ -11,7 +11,7 @@ from relet.errors import StoreError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.db.db_connection import EventLoopDeadlock, NoFreeConnection
 from relet.store.port.run_locks import RunMark
-from relet.store.port.store import EffectsTransaction, Store
+from relet.store.port.store import EffectsTransaction, Store, close_quietly
 from relet.store.port.values import JobUpdates
 
 T = TypeVar("T")
@@ -57,26 +57,26 @@ class EffectConnections:
             self._release(store, healthy=True)
             raise
         except BaseException:
-            _close(store)
+            close_quietly(store)
             raise
 
     def _release(self, store: Store, healthy: bool) -> None:
         if healthy and len(self._idle) < MAX_IDLE:
             self._idle.append(store)
         else:
-            _close(store)
+            close_quietly(store)
 
     def close_unused(self) -> None:
         """Close the pooled connections that have stayed idle since this method was last called."""
         with suppress(IndexError):
             for _ in range(self._unused):
-                _close(self._idle.popleft())
+                close_quietly(self._idle.popleft())
         self._unused = len(self._idle)
 
     def close(self) -> None:
         """Close the idle connections."""
         while (idle := self._pop_idle()) is not None:
-            _close(idle)
+            close_quietly(idle)
 
 
 class _PooledEffects:
@@ -110,8 +110,3 @@ class _PooledEffects:
                 self._ended = True
                 self._release(self.store, healthy)
         return answer
-
-
-def _close(store: Store) -> None:
-    with suppress(StoreError):
-        store.close()
