@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
+import msgspec
+
 from relet.job.job import Claim, Flag, Options
 from relet.job.lateness import LATE_BATCH, LATE_ENDS, StartLimits
 from relet.job.outcome import Outcome
@@ -33,53 +35,45 @@ def backlogs_behind(claim: Claim, options: Options, outcome: Outcome) -> list[Ba
     return in_queue + [Backlog(limit_name=name, key=key) for name, key, _ in options.gates]
 
 
-class EndLateJobs:
+class EndLateJobs(msgspec.Struct):
     """End the late jobs at the front of each reported backlog, one batch in each run."""
 
     name = "end late jobs"
     every_us = HOUR
 
-    def __init__(
-        self,
-        backlogs: dict[Backlog, None],
-        tasks: Mapping[str, StartLimits],
-        session: Callable[[], bytes | None],
-        report: Callable[[Sequence[Settle]], None],
-        notify_work: NotifyWork,
-        clock: Clock,
-    ) -> None:
-        """Other threads add to `backlogs`, and then expedite this task. `report` receives the saved outcomes."""
-        self._backlogs = backlogs
-        self._tasks = tasks
-        self._session = session
-        self._report = report
-        self._notify_work = notify_work
-        self._clock = clock
-        self._overtake_at = FAR_PAST
+    backlogs: dict[Backlog, None]
+    """Other threads add to this, and then expedite this task."""
+    tasks: Mapping[str, StartLimits]
+    session: Callable[[], bytes | None]
+    report: Callable[[Sequence[Settle]], None]
+    """Receives the saved outcomes."""
+    notify_work: NotifyWork
+    clock: Clock
+    _overtake_at: int = FAR_PAST
 
     def run(self, store: Store) -> int | None:
-        session_id = self._session()
-        if session_id is None or not self._backlogs:
+        session_id = self.session()
+        if session_id is None or not self.backlogs:
             return None
-        backlog = list(self._backlogs)[0]  # noqa: RUF015  an iterator fails if another thread adds a backlog
-        now = self._clock.steady()
+        backlog = list(self.backlogs)[0]  # noqa: RUF015  an iterator fails if another thread adds a backlog
+        now = self.clock.steady()
         overtake = now >= self._overtake_at
-        ended = store.end_late_jobs(session_id, backlog, self._tasks, LATE_BATCH, overtake=overtake)
-        del self._backlogs[backlog]
+        ended = store.end_late_jobs(session_id, backlog, self.tasks, LATE_BATCH, overtake=overtake)
+        del self.backlogs[backlog]
         if ended.has_more or store.isolation.has_skipped_items:
-            self._backlogs[backlog] = None
+            self.backlogs[backlog] = None
             self._overtake_at = now + OVERTAKE_EVERY_US if overtake else self._overtake_at
         if ended.settles:
-            self._report(ended.settles)
-            self._notify_work(again=True)
-        if not self._backlogs:
+            self.report(ended.settles)
+            self.notify_work(again=True)
+        if not self.backlogs:
             return None
         if ended.has_more:
             return BATCH_PAUSE_US
         return SECOND if store.isolation.has_skipped_items else MS
 
 
-class EndStuckJobs:
+class EndStuckJobs(msgspec.Struct):
     """End the late jobs that no live worker may take, for example because the host that they require is gone.
 
     Each run searches one page of one lane. The lanes take turns, so that a long one does not delay the others.
@@ -89,28 +83,20 @@ class EndStuckJobs:
     every_us = 10 * SECOND
     runs_when = PendingWork.READY
 
-    def __init__(
-        self,
-        tasks: Mapping[str, StartLimits],
-        session: Callable[[], bytes | None],
-        report: Callable[[Sequence[Settle]], None],
-        notify_work: NotifyWork,
-        clock: Clock,
-    ) -> None:
-        """`report` receives the saved outcomes."""
-        self._tasks = tasks
-        self._session = session
-        self._report = report
-        self._notify_work = notify_work
-        self._clock = clock
-        self._searches: dict[tuple[str, int], LanePosition] = {}
-        """The position at which each unfinished search continues, by lane."""
-        self._find_lanes_at = FAR_PAST
+    tasks: Mapping[str, StartLimits]
+    session: Callable[[], bytes | None]
+    report: Callable[[Sequence[Settle]], None]
+    """Receives the saved outcomes."""
+    notify_work: NotifyWork
+    clock: Clock
+    _searches: dict[tuple[str, int], LanePosition] = msgspec.field(default_factory=dict[tuple[str, int], LanePosition])
+    """The position at which each unfinished search continues, by lane."""
+    _find_lanes_at: int = FAR_PAST
 
     def run(self, store: Store) -> int | None:
-        if (session_id := self._session()) is None:
+        if (session_id := self.session()) is None:
             return None
-        now = self._clock.steady()
+        now = self.clock.steady()
         if not self._searches or now >= self._find_lanes_at:
             self._find_lanes_at = now + self.every_us
             for front in store.stuck_lanes(session_id):
@@ -118,12 +104,12 @@ class EndStuckJobs:
         if not self._searches:
             return None
         lane = next(iter(self._searches))
-        search = store.end_stuck_jobs(session_id, self._searches.pop(lane), self._tasks, SEARCH_PAGE)
+        search = store.end_stuck_jobs(session_id, self._searches.pop(lane), self.tasks, SEARCH_PAGE)
         if search.next is not None:
             self._searches[lane] = search.next
         if search.settles:
-            self._report(search.settles)
-            self._notify_work(again=True)
+            self.report(search.settles)
+            self.notify_work(again=True)
         if not self._searches:
             return SECOND if store.isolation.has_skipped_items else None
         # A search that finds nothing goes slowly, because its jobs may have no limit and stay for days.
