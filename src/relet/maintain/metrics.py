@@ -93,7 +93,8 @@ class WriteMetrics:
         self._last_tally: HealthTally | None = None
 
     def run(self, store: Store) -> int | None:
-        self._write_stats(store)
+        if unwritten := self._counts.unwritten():
+            store.isolation.batch("metrics", partial(self._add_selected, store, unwritten))
         if self._rules is not None:
             self._evaluate_health(store, self._rules)
         return None
@@ -133,10 +134,6 @@ class WriteMetrics:
         if self._downtime is not None and (periods := self._downtime.unrecorded(store.delays())):
             store.record_downtime(self._worker, periods)
             self._downtime.mark_recorded()
-
-    def _write_stats(self, store: Store) -> None:
-        if unwritten := self._counts.unwritten():
-            store.isolation.batch("metrics", partial(self._add_selected, store, unwritten))
 
     def _add_selected(self, store: Store, counted: PendingStats, selection: Selection) -> None:
         chosen = set(selection.take([*counted.rows, *counted.events], "the metrics of queue and task", lambda key: key))

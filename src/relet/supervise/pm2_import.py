@@ -245,16 +245,12 @@ def _apps(data: Any) -> Iterator[Mapping[str, Any]]:
     entries: Any = cast("dict[str, Any]", data).get("apps", data) if isinstance(data, dict) else data
     apps = cast("list[Any]", entries) if isinstance(entries, list) else [entries]
     for app in apps:
-        resolved = _resolve_aliases(_mapping(app))
+        resolved = {_ALIASES.get(key, key): value for key, value in _mapping(app).items()}
         if not isinstance(script := resolved.get("script"), str) or not script.strip():
             raise UsageError(
                 "this is not an ecosystem file: each of its `apps` needs a `script`. Nothing was imported."
             )
         yield resolved
-
-
-def _resolve_aliases(app: Mapping[str, Any]) -> dict[str, Any]:
-    return {_ALIASES.get(key, key): value for key, value in app.items()}
 
 
 def _import_app(app: Mapping[str, Any], environment: str) -> Imported:

@@ -194,16 +194,14 @@ class Auth:
         """
         credential = await self._pool.run(find) if text else None
         if credential is None:
-            self._check_throttle(request)
-            self._throttle.record_failure(_client_address(request), self._clock.steady())
+            address = _client_address(request)
+            if wait_us := self._throttle.wait_us(address, self._clock.steady()):
+                seconds = wait_us // SECOND + 1
+                raise too_many_requests(
+                    seconds, f"Too many invalid tokens came from {address}. Try again in {seconds} s."
+                )
+            self._throttle.record_failure(address, self._clock.steady())
         return credential
-
-    def _check_throttle(self, request: Request) -> None:
-        if wait_us := self._throttle.wait_us(_client_address(request), self._clock.steady()):
-            seconds = wait_us // SECOND + 1
-            raise too_many_requests(
-                seconds, f"Too many invalid tokens came from {_client_address(request)}. Try again in {seconds} s."
-            )
 
     async def sign_out(self, request: Request, response: Response) -> None:
         """End the browser's sign-in and delete its cookie."""

@@ -83,7 +83,8 @@ class GuardMiddleware:
 
         headers = Headers(scope=scope)
         if problem := self._check_request(scope, headers):
-            await _send_problem(problem, scope, receive, with_headers)
+            response = Response(problem.body(scope["path"]), problem.status, problem.headers, MEDIA_TYPE)
+            await response(scope, receive, with_headers)
             return
         scope = with_mount_point(scope)
         scope = {**scope, "path": encoded_path(scope)}
@@ -153,11 +154,6 @@ def _add_default_headers(headers: MutableHeaders) -> None:
     for name, value in SECURITY_HEADERS.items():
         headers.setdefault(name, value)
     headers.setdefault("cache-control", "no-store")
-
-
-async def _send_problem(problem: HttpProblem, scope: Scope, receive: Receive, send: Send) -> None:
-    response = Response(problem.body(scope["path"]), problem.status, problem.headers, MEDIA_TYPE)
-    await response(scope, receive, send)
 
 
 class CompressMiddleware:

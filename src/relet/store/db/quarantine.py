@@ -109,7 +109,8 @@ class Quarantine(Isolation):
         self._interruption = None
         self._forget_unseen()
         yield
-        self._raise_interruption()
+        if self._interruption is not None:
+            raise self._interruption
 
     def with_fallback(self, name: str, fast: Callable[[], R], item_by_item: Callable[[], R]) -> R:
         failure: Exception | None = None
@@ -273,10 +274,6 @@ class Quarantine(Isolation):
     def _leave_out(self) -> None:
         self._left_out += 1
         self.has_skipped_items = True
-
-    def _raise_interruption(self) -> None:
-        if self._interruption is not None:
-            raise self._interruption
 
     def _forget_unseen(self) -> None:
         oldest = self._clock.steady() - FORGET_US

@@ -81,7 +81,8 @@ class HealthMethods(StoreMethods):
         """
         subject = f"{WORKER}{worker}"
         with self._db.single_read() as tx:
-            before = _read_health(tx, subject)
+            rows = tx.all("health_one", subject=subject)
+            before = _health_row(*rows[0]) if rows else None
         standing = evaluate_health(rules, HEALTHY if before is None else before.standing, tally)
         if standing == (HEALTHY if before is None else before.standing):
             return None
@@ -224,11 +225,6 @@ def _write_health(
 
 def read_all_health(tx: Tx) -> dict[str, HealthRow]:
     return {subject: _health_row(*row) for subject, *row in tx.all("health_all")}
-
-
-def _read_health(tx: Tx, subject: str) -> HealthRow | None:
-    rows = tx.all("health_one", subject=subject)
-    return _health_row(*rows[0]) if rows else None
 
 
 def _health_row(healthy: int, failing: int, because: str, since_at: int) -> HealthRow:

@@ -16,7 +16,7 @@ from relet.formats.envelope import key_of
 from relet.job.job import options_of
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import DbConnection, Tx, run_script
+from relet.store.db.db_connection import Tx, run_script
 from relet.store.db.secret_columns import JOB, TABLES, SecretColumn, Table
 from relet.store.port.encryption import Scanned
 from relet.store.port.page import LAST_ID, page_size
@@ -54,9 +54,35 @@ class EncryptionMethods(StoreMethods):
 
         With `rotate`, also re-encrypt values that do not use the current key, skipping rows that other transactions
         have locked. Raises UsageError if `after` is not a cursor from an earlier page.
-        """
 
-        return _scan_page(self._db, after, rotate=rotate)
+        Each encrypted value records which key it uses, so a key rotation needs no progress record. An interrupted
+        rotation is simply started again.
+        """
+        table_index, start = _decode_cursor(after) if after else (0, TABLES[0].least_key)
+        table = TABLES[table_index]
+        cipher = self._db.cipher
+        with self._db.read() as tx:
+            found = tx.each(f"stored_{table.name}", [{**start, "limit": SCAN_PAGE_SIZE}])
+        sizes = accumulate(sum(len(value.encode()) for value in row if isinstance(value, str)) for row in found)
+        rows = found[: bisect_left(list(sizes), SCAN_PAGE_BYTES) + 1]
+        has_more = len(rows) < len(found) or len(found) == SCAN_PAGE_SIZE
+        values = [
+            _Value(dict(zip(start, row, strict=False)), column, stored, secret)
+            for row in rows
+            for column, stored in zip(table.columns, row[len(start) :], strict=True)
+            if (secret := column.secret_of(stored)) is not None
+        ]
+        counts = Counter(key_of(value.secret) for value in values)
+        rotated = list[_Value]()
+        if rotate and cipher is not None and (stale := [value for value in values if _is_stale(cipher, value.secret)]):
+            with self._db.write() as tx:
+                rotated = _rotate_jobs(tx, cipher, stale) if table is JOB else _rotate(tx, cipher, table, stale)
+            counts.subtract(key_of(value.secret) for value in rotated)
+            counts[cipher.current] += len(rotated)
+        following = (table_index, rows[-1][: len(start)]) if has_more else (table_index + 1, ())
+        return Scanned(
+            counts, len(rotated), msgspec.msgpack.encode(following).hex() if following[0] < len(TABLES) else None
+        )
 
     @retry_transient
     def find_encrypted(self, terms: Sequence[str], before: bytes | None, window: int) -> list[bytes]:
@@ -81,39 +107,6 @@ class _Value(NamedTuple):
     column: SecretColumn
     stored: str
     secret: str
-
-
-def _scan_page(db: DbConnection, after: str, *, rotate: bool) -> Scanned:
-    """Count one page of stored values by encryption key. With `rotate`, also re-encrypt them, in one write transaction.
-
-    Each encrypted value records which key it uses, so a key rotation needs no progress record. An interrupted rotation
-    is simply started again.
-    """
-    table_index, start = _decode_cursor(after) if after else (0, TABLES[0].least_key)
-    table = TABLES[table_index]
-    cipher = db.cipher
-    with db.read() as tx:
-        found = tx.each(f"stored_{table.name}", [{**start, "limit": SCAN_PAGE_SIZE}])
-    sizes = accumulate(sum(len(value.encode()) for value in row if isinstance(value, str)) for row in found)
-    rows = found[: bisect_left(list(sizes), SCAN_PAGE_BYTES) + 1]
-    has_more = len(rows) < len(found) or len(found) == SCAN_PAGE_SIZE
-    values = [
-        _Value(dict(zip(start, row, strict=False)), column, stored, secret)
-        for row in rows
-        for column, stored in zip(table.columns, row[len(start) :], strict=True)
-        if (secret := column.secret_of(stored)) is not None
-    ]
-    counts = Counter(key_of(value.secret) for value in values)
-    rotated = list[_Value]()
-    if rotate and cipher is not None and (stale := [value for value in values if _is_stale(cipher, value.secret)]):
-        with db.write() as tx:
-            rotated = _rotate_jobs(tx, cipher, stale) if table is JOB else _rotate(tx, cipher, table, stale)
-        counts.subtract(key_of(value.secret) for value in rotated)
-        counts[cipher.current] += len(rotated)
-    following = (table_index, rows[-1][: len(start)]) if has_more else (table_index + 1, ())
-    return Scanned(
-        counts, len(rotated), msgspec.msgpack.encode(following).hex() if following[0] < len(TABLES) else None
-    )
 
 
 def _decode_cursor(after: str) -> tuple[int, dict[str, Any]]:

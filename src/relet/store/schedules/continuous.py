@@ -94,21 +94,17 @@ class ContinuousScheduleMethods(ControlMethods):
 
     def _find_surplus(self, selection: Selection) -> list[SurplusRun]:
         with self._db.read() as tx:
-            return _find_surplus_runs(tx, selection)
+            runs = [_Run(*row) for row in selection.take(tx.all("firing_open_continuous"), "schedule")]
+            stored = read_schedule_rows(tx, {run.schedule for run in runs}) if runs else []
+            rows = {row.definition.name: row for row in with_dormancy(tx, stored)}
+            grouped = groupby(runs, key=lambda run: run.schedule)
+            surplus = [each for name, its_runs in grouped for each in _surplus_of(name, rows.get(name), list(its_runs))]
+            taken = {each.job_id for each in surplus}
+            return [*surplus, *_over_budget(tx, [run for run in runs if run.job_id not in taken])]
 
     def _cancel_surplus(self, surplus: SurplusRun, grace_us: int) -> bool:
         self.cancel(surplus.job_id, surplus.reason, AUTOMATIC, grace_us)
         return True
-
-
-def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
-    runs = [_Run(*row) for row in selection.take(tx.all("firing_open_continuous"), "schedule")]
-    stored = read_schedule_rows(tx, {run.schedule for run in runs}) if runs else []
-    rows = {row.definition.name: row for row in with_dormancy(tx, stored)}
-    grouped = groupby(runs, key=lambda run: run.schedule)
-    surplus = [each for name, its_runs in grouped for each in _surplus_of(name, rows.get(name), list(its_runs))]
-    taken = {each.job_id for each in surplus}
-    return [*surplus, *_over_budget(tx, [run for run in runs if run.job_id not in taken])]
 
 
 def _over_budget(tx: Tx, runs: Sequence[_Run]) -> Iterator[SurplusRun]:
