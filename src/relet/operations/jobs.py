@@ -246,12 +246,9 @@ def enqueue(call: Invocation, params: EnqueueJob) -> EnqueuedJob:
     """
     declared: Mapping[str, Any] = {} if params.by_name else call.app.tasks
     task = find_task(declared, params.task).name if declared else params.task
-    return enqueue_once(call, task, params.args, enqueue_options(params, call.app.clock.now()))
-
-
-def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
-    """Enqueue a job under the id `call.job_id`. A repeated request has the same id, and so creates no second job."""
-    job = call.enqueue(task, args, job_id=UUID(bytes=call.job_id), **options)
+    options = enqueue_options(params, call.app.clock.now())
+    # A repeated request has the same `job_id`, and so creates no second job.
+    job = call.enqueue(task, params.args, job_id=UUID(bytes=call.job_id), **options)
     call.audit.done = int(job.created)
     return EnqueuedJob(job.id, task, job.created)
 

@@ -48,14 +48,6 @@ def loop_runs_here() -> bool:
     return True
 
 
-def act_for(caller: int) -> None:
-    """Make `caller_id` return `caller` in the current context.
-
-    A helper thread uses this when it makes store calls for a waiting thread or async task.
-    """
-    _ACTING_FOR.set(caller)
-
-
 def _current_task() -> object | None:
     """Return the current asyncio task, or None. Importing asyncio is avoided, as it takes longer than a typical job."""
     if "asyncio" not in sys.modules:
@@ -132,7 +124,7 @@ def run_for_caller(future: Future[T], call: Callable[[], T], caller: int) -> Non
 
     `caller` is the id of the thread or async task that waits for it. Nothing runs if the future has been cancelled.
     """
-    act_for(caller)
+    _ACTING_FOR.set(caller)
     if not future.set_running_or_notify_cancel():
         return
     try:
