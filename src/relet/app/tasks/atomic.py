@@ -13,8 +13,8 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple, Protocol, cast
 
-from relet.app.binding import Binding, BoundTransaction, bind_transaction
-from relet.app.store_for_tests import TestStore
+from relet.app.binding import BoundTransaction, bind_transaction
+from relet.app.handles import HandleApp
 from relet.app.tasks.awaitables import await_result
 from relet.app.tasks.options import TaskSpec
 from relet.context import Context
@@ -25,9 +25,8 @@ from relet.job.error_matching import database_code, is_read_only
 from relet.job.job import Claim
 from relet.job.outcome import Reject, Snooze
 from relet.logs import get_logger
-from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, jitter
+from relet.runtime.clock import FAR_PAST, MS, SECOND, jitter
 from relet.runtime.threads import Thread
-from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING, in_transaction
 from relet.store.db.call_timer import REPLY_TIMEOUT_US
@@ -58,7 +57,6 @@ from relet.store.external_tx.receipts import (
 from relet.store.external_tx.run_session import SESSION_WATCHER, RunSession, limited_wait
 from relet.store.port.run_locks import BlockedRun, Blocker, DatabaseWait, RunMark
 from relet.store.port.store import Store
-from relet.store.shared import SharedStore
 
 _LOG = get_logger("relet.atomic")
 
@@ -90,21 +88,6 @@ class DatabaseOutage(Snooze):
 
 class _SettingsLearned(Exception):
     """The receipt could not be taken, but may be with the database's `usual_settings`."""
-
-
-class AtomicApp(Protocol):
-    """The parts of `App` that an atomic task needs."""
-
-    _databases: list[ApplicationDatabase]
-    _binding: Binding
-    _test_store: TestStore
-
-    @property
-    def settings(self) -> Settings: ...
-    @property
-    def clock(self) -> Clock: ...
-    @property
-    def _shared_store(self) -> SharedStore: ...
 
 
 class ReceiptKey(NamedTuple):
@@ -166,7 +149,7 @@ def in_atomic_transaction(app: object, spec: TaskSpec, fn: Callable[..., Any], *
 
     def around(call: Callable[[], Any]) -> Any:
         run = cast("AtomicRun", RUNNING.get()) if is_job else None
-        return call_atomically(cast("AtomicApp", app), database, run, call, is_serializable=spec.is_serializable)
+        return call_atomically(cast("HandleApp", app), database, run, call, is_serializable=spec.is_serializable)
 
     @functools.wraps(fn)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -194,7 +177,7 @@ def with_copied_arguments(fn: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def call_atomically(
-    app: AtomicApp,
+    app: HandleApp,
     database: ApplicationDatabase,
     run: AtomicRun | None,
     call: Callable[[], Any],
@@ -241,7 +224,7 @@ def _with_reruns(database: ApplicationDatabase, run: AtomicRun, call_once: Calla
 
 
 def _call_once(
-    app: AtomicApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any], is_serializable: bool
+    app: HandleApp, database: ApplicationDatabase, run: AtomicRun, call: Callable[[], Any], is_serializable: bool
 ) -> Any:
     key, job_id, flow_round = run.receipt_key
     receipt = Receipt(key, database.name, job_id.hex(), flow_round, app.clock.now())
@@ -367,12 +350,12 @@ def _first_write(transaction: AtomicTransaction) -> Generator[None]:
         raise
 
 
-def _report_blocked(app: AtomicApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:
+def _report_blocked(app: HandleApp, run: AtomicRun, blocker: Blocker, pid: int) -> None:
     blocked = BlockedRun(run.claim.job_id, run.claim.epoch, blocker, pid)
     _report(app, lambda store: store.report_blocked_run(blocked))
 
 
-def _report_outage(app: AtomicApp, database: ApplicationDatabase, claim: Claim, error: Exception) -> None:
+def _report_outage(app: HandleApp, database: ApplicationDatabase, claim: Claim, error: Exception) -> None:
     now = app.clock.steady()
     if now - database.outage_reported_at.get(claim.task, FAR_PAST) >= REPORT_OUTAGE_EVERY_US:
         database.outage_reported_at[claim.task] = now
@@ -380,7 +363,7 @@ def _report_outage(app: AtomicApp, database: ApplicationDatabase, claim: Claim, 
         _report(app, lambda store: store.report_database_wait(wait))
 
 
-def _report(app: AtomicApp, write: Callable[[Store], None]) -> None:
+def _report(app: HandleApp, write: Callable[[Store], None]) -> None:
     """Tell the store why the job is postponed, so that every process lists the problem if it lasts."""
 
     def report() -> None:
@@ -407,7 +390,7 @@ def _repeat(run: AtomicRun, saved: Committed, keys: str) -> Any:
 
 
 def _call_directly(
-    app: AtomicApp, database: ApplicationDatabase, call: Callable[[], Any], is_serializable: bool
+    app: HandleApp, database: ApplicationDatabase, call: Callable[[], Any], is_serializable: bool
 ) -> Any:
     if (outer := atomic_transaction()) is not None and outer.database is not database:
         raise UsageError(
@@ -428,7 +411,7 @@ def _call_directly(
 
 
 @contextmanager
-def _entered(app: AtomicApp, transaction: AtomicTransaction) -> Generator[None]:
+def _entered(app: HandleApp, transaction: AtomicTransaction) -> Generator[None]:
     """Make the transaction the one that `db.session` and every enqueue find."""
     binding: BoundTransaction | None = transaction.binding
     token = ATOMIC.set(transaction)
