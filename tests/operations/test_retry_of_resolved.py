@@ -51,6 +51,22 @@ def test_resolved_dead_letter_is_retried_by_its_id_or_an_explicit_filter(shop, p
     assert shop.work() == paid
 
 
+@pytest.mark.parametrize("note", ["", "known"])
+def test_filter_retries_a_flow_whose_child_is_only_muted(shop, note):
+    @shop.app.task(name="order")
+    def order(flow: Flow) -> None:
+        flow.run(shop.pay.call(1))
+
+    order.enqueue()
+    shop.errors.append(Reject("declined"))
+    shop.work()
+    (cause,) = [cause for cause in shop.app.dead.causes() if cause.task == "pay"]
+    shop.app.dead.mute(cause.key, note=note)
+
+    assert shop.app.dead.retry_all(task="order") == 1
+    assert shop.work() == [1]
+
+
 @pytest.mark.parametrize("way", RETRIES)
 def test_filter_skips_the_flows_that_would_retry_a_resolved_child(shop, way):
     @shop.app.task(name="order")

@@ -72,6 +72,13 @@ def test_schedule_is_reported_at_the_level_of_a_job(bed: Bed, function: Any, nam
     assert [each[:2] for each in findings(release(bed, function, name))] == [("waiting jobs", level), of_schedule[:2]]
 
 
+def test_disabled_schedule_is_not_checked(bed: Bed):
+    with release(bed, report) as old:
+        add_schedules(old)
+        old.schedules["report-0"].disable()
+    assert [level for _, level, _ in findings(release(bed, new_parameter))] == ["ok"]
+
+
 @pytest.mark.parametrize(("keys", "level"), [(KEY, "warning"), ("", "ok")])
 def test_encrypted_schedule_is_checked_only_with_its_key(bed: Bed, keys: str, level: str):
     with release(bed, report, keys=KEY) as old:

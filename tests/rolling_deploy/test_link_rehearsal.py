@@ -47,7 +47,9 @@ class Operator:
 
     def __init__(self, site: Site) -> None:
         self.site = site
-        blocks = [block.text for block in blocks_of(ROOT / "docs/reference/deployments.md") if GUIDE_FOLDER in block.text]
+        blocks = [
+            block.text for block in blocks_of(ROOT / "docs/reference/deployments.md") if GUIDE_FOLDER in block.text
+        ]
         self.settings, self.start, self.deploy = (text.replace(GUIDE_FOLDER, str(site.folder)) for text in blocks)
 
     def upload(self, number: int, more_code: str = "") -> None:

@@ -251,6 +251,25 @@ def test_reload_succeeds_if_the_program_finds_the_new_release_by_its_own_folder(
         assert running_release(app) == 2
 
 
+@pytest.mark.slow
+def test_reload_succeeds_if_the_program_finds_the_new_release_by_the_python_path(site):
+    url, state = f"sqlite:///{site.shared}/jobs.db", site.shared / "up"
+    upload_both(site, url)
+    for release in map(site.release, (1, 2)):
+        (release / "src").mkdir()
+        (module,) = release.glob("*.py")
+        module.rename(release / "src" / module.name)
+    site.env["RELET_APP"] = "tasks"
+    site.env["PYTHONPATH"] = os.pathsep.join(filter(None, [str(site.current / "src"), site.env.get("PYTHONPATH")]))
+    del site.env["PWD"]
+    with site.supervising("--folder", str(state), state=state), closing(App(url)) as app:
+        site.env["PWD"] = str(site.current)
+        assert running_release(app) == 1
+        site.switch(2)
+        assert site.relet("up", "reload", "--folder", str(state)).returncode == 0
+        assert running_release(app) == 2
+
+
 def add_environment(site: Site, number: int) -> None:
     """Give a release a virtual environment whose package `library` knows the release's number."""
     venv.create(site.release(number) / ".venv", symlinks=True)

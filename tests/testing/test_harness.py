@@ -480,3 +480,15 @@ def test_waiting_for_a_result_before_running_the_job_names_the_missing_call(app:
 
     with relet_test(app), pytest.raises(ResultTimeout, match=r"call t\.run_until_idle\(\) first"):
         greet.enqueue().result("1ms")
+
+
+def test_mixin_may_have_a_method_for_which_the_harness_has_a_hint(app: App) -> None:
+    class Helpers:
+        def drain(self) -> str:
+            return "drained"
+
+    class OwnHarness(Harness, Helpers): ...
+
+    with OwnHarness(app) as t:
+        assert t.drain() == "drained"
+        assert not hasattr(t, "run_all")

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
+from contextlib import suppress
 from inspect import Parameter, Signature
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any
 
 MAX_WAIT_WITHOUT_DEBOUNCE = (
     "max_wait here only limits how long debounce='…' postpones a job, and debounce is not set. To get an alert when "
@@ -134,11 +135,14 @@ class _Missing:
     This is a descriptor because a `__getattr__` method would slow down access to every other attribute of the class.
     """
 
-    def __init__(self, name: str, advice: str) -> None:
+    def __init__(self, cls: type, name: str, advice: str) -> None:
+        self._cls = cls
         self._name = name
         self._advice = advice
 
-    def __get__(self, instance: object, owner: type) -> NoReturn:
+    def __get__(self, instance: object, owner: type) -> Any:
+        with suppress(AttributeError):  # A mixin of the user's may have a method of this name.
+            return getattr(super(self._cls, owner if instance is None else instance), self._name)
         relet_equivalent = self._advice.format(task=getattr(instance, "__name__", "task"))
         raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {relet_equivalent}", name="")
 
@@ -156,7 +160,7 @@ class AdviceBase:
         super().__init_subclass__()
         for names, advice in (table or {}).items():
             for name in names.split():
-                setattr(cls, name, _Missing(name, advice))
+                setattr(cls, name, _Missing(cls, name, advice))
 
     def __dir__(self) -> Iterable[str]:
         return [name for name in super().__dir__() if hasattr(type(self), name) or hasattr(self, name)]

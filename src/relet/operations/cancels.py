@@ -70,7 +70,7 @@ def may_be_in_flow(row: JobRow) -> bool:
 
 def count_flows_to_undo(store: Store, job_id: bytes) -> int:
     """Return the number of flows that cancelling this job can undo."""
-    return len(store.insights.family([job_id]).flows_to_undo)
+    return len(store.insights.family([job_id], only_flows=True).flows_to_undo)
 
 
 def undo_warning(flows: int, *, is_done: bool = False, is_partial: bool = False) -> str:

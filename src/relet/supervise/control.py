@@ -84,6 +84,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The supervisor's working directory, if it is known."""
     is_folder_used: bool = True
     """Whether one of those programs starts in or below `folder`. One whose `cwd` names a link may have left it."""
+    has_linked_python_path: bool = False
+    """Whether PYTHONPATH leads through a link, by which a program in the old folder may find a new release's code."""
     warning: str = ""
     """Why a reload went ahead in the old release. The supervisor has also logged it."""
 

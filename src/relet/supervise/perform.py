@@ -99,7 +99,11 @@ class RequestHandler:
         answer = Answer(slots=tuple(slot_info(self._fleet, slot) for slot in slots), pid=os.getpid())
         with suppress(OSError):  # The working directory may have been deleted.
             is_used = any(Path(slot.program.cwd).resolve().is_relative_to(Path.cwd()) for slot in slots)
-            return replace(answer, folder=os.fsencode(Path.cwd()), is_folder_used=is_used)
+            paths = (Path(path).absolute() for path in os.environ.get("PYTHONPATH", "").split(os.pathsep))
+            is_linked = any(path != path.resolve() for path in paths)
+            return replace(
+                answer, folder=os.fsencode(Path.cwd()), is_folder_used=is_used, has_linked_python_path=is_linked
+            )
         return answer
 
     def _reply_when(self, done: Callable[[], bool], answer: Callable[[], Answer], reply: Reply) -> None:

@@ -298,7 +298,8 @@ def _run_control_command(request: Callable[[tuple[str, ...]], Request], args: Na
         warn_about_incompatible_jobs(out)
     answer = send_request(args, request(names))
     old_release = answer.warning or _describe_old_release(Path(os.fsdecode(answer.folder)))
-    if old_release and request is Reload and answer.is_folder_used:
+    is_certain = answer.is_folder_used and (answer.warning or not answer.has_linked_python_path)
+    if old_release and request is Reload and is_certain:
         raise CommandError(Exit.REFUSED, "the reload did not deploy the new release; the old one goes on", old_release)
     if old_release and request in (Reload, Restart, Start):
         out.info(old_release)

@@ -13,6 +13,13 @@ select s.child_id from relet.step s
 where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
   and s.child_id is not null and s.state <> 'done';
 
+-- name: step_unsuccessful_flows
+-- tags: bulk
+-- Return those of `step_unsuccessful_children` that are flows with stored steps (primary key).
+select s.child_id from relet.step s
+where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
+  and s.child_id is not null and s.state <> 'done' and (select 1 from relet.flow c where c.job_id = s.child_id) = 1;
+
 -- name: running_task_and_worker_tasks
 -- tags: bulk
 -- Return a running job with its task, and all the tasks of its worker.
