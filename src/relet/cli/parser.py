@@ -233,6 +233,11 @@ def positive_int(text: str) -> int:
     return int(text)
 
 
+def add_limit_flag(parser: FlagGroup, nouns: str, default: int, flag: str = "--limit") -> None:
+    """Add the flag that caps how many `nouns` a command lists or creates."""
+    parser.add_argument(flag, type=positive_int, default=default, metavar="N", help=f"at most N {nouns} ({default})")
+
+
 def add_output_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags of every command that prints data, such as `--json`."""
     group = parser.add_argument_group("output")

@@ -10,7 +10,7 @@ from uuid import UUID
 from relet.cli.admin.jobs import dependency_lines
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, positive_int
+from relet.cli.parser import Parser, Subcommands, add_limit_flag
 from relet.operations import batches
 from relet.operations.python import paginate
 from relet.operations.short_ids import resolve_batch_id
@@ -26,7 +26,7 @@ def configure(parser: Parser) -> None:
     ls = subcommands.add("ls", "list batches with their counts, newest first", run_ls)
     ls.add_argument("--label", help="only batches with this label")
     ls.add_argument("--open", dest="only_open", action="store_true", help="only batches that have not finished")
-    ls.add_argument("--limit", type=positive_int, default=50, metavar="N", help="at most N batches (50)")
+    add_limit_flag(ls, "batches", 50)
     ls.add_argument("--before", metavar="ID", help="only batches older than this one: the next page")
     show = subcommands.add("show", "show a batch's progress, its jobs, and the jobs that depend on it", run_show)
     show.add_argument("id", help="batch id, or its first or last digits")

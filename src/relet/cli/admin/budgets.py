@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, positive_int
+from relet.cli.parser import Parser, Subcommands, add_limit_flag
 from relet.operations import budgets
 from relet.operations.budgets import ShownBudget
 from relet.records.costs import BudgetInfo
@@ -23,13 +23,7 @@ def configure(parser: Parser) -> None:
     subcommands.add("ls", "list budgets with their spending", run_ls)
     show = subcommands.add("show", "show one budget, with its tenants", run_show)
     show.add_argument("--after", metavar="KEY", help="start after this key: the next page")
-    show.add_argument(
-        "--keys",
-        type=positive_int,
-        default=DEFAULT_KEY_COUNT,
-        metavar="N",
-        help=f"at most N keys ({DEFAULT_KEY_COUNT})",
-    )
+    add_limit_flag(show, "keys", DEFAULT_KEY_COUNT, flag="--keys")
     change = subcommands.add("set", "change or create a budget; omitted options stay as they are", run_set)
     lift = subcommands.add("lift", "let jobs run again for the rest of an exceeded budget's period", run_lift)
     lift.add_argument("--key", default="", metavar="KEY", help="the tenant, for a budget with --per tenant")

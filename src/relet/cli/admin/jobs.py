@@ -21,7 +21,7 @@ from relet.cli.admin.selection import (
 )
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, positive_int
+from relet.cli.parser import Parser, Subcommands, add_limit_flag, positive_int
 from relet.formats.duration import format_us, to_us
 from relet.formats.ids import as_uuid
 from relet.job.state import State
@@ -107,9 +107,7 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
     show = subcommands.add("show", "show one job with its history, log lines and usage", run_show)
     show.add_argument("id", help="job id, or its first or last digits")
-    show.add_argument(
-        "--logs", type=positive_int, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})"
-    )
+    add_limit_flag(show, "log lines", LOG_LINES, flag="--logs")
     why = subcommands.add("why", "explain why a job is not running, or how it ended", run_why)
     why.add_argument("id", help="job id, or its first or last digits")
     cancel = _add_action(subcommands, "cancel", "cancel pending jobs, and ask running jobs to stop")

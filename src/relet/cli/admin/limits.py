@@ -10,7 +10,7 @@ from shlex import quote
 from relet.cli.admin.protections import confirm_resume
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, closest_match, positive_int
+from relet.cli.parser import Parser, Subcommands, add_limit_flag, closest_match
 from relet.operations import limits, workers
 from relet.operations.limits import KeyPage
 from relet.operations.operation import Operation
@@ -27,13 +27,7 @@ def configure(parser: Parser) -> None:
     subcommands.add("ls", "list limits with their current use", run_ls)
     show = subcommands.add("show", "show one limit, with its keys", run_show)
     show.add_argument("--after", metavar="KEY", help="start after this key: the next page")
-    show.add_argument(
-        "--limit",
-        type=positive_int,
-        default=DEFAULT_KEY_COUNT,
-        metavar="N",
-        help=f"at most N keys ({DEFAULT_KEY_COUNT})",
-    )
+    add_limit_flag(show, "keys", DEFAULT_KEY_COUNT)
     change = subcommands.add("set", "set the concurrency and rate of limits, which apply to each key", run_set)
     change.add_argument("--concurrency", metavar="N", help='jobs at once, ready or running; "none" removes it')
     change.add_argument(

@@ -13,7 +13,7 @@ from shlex import quote
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, positive_int
+from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, add_limit_flag, positive_int
 from relet.errors import Refused
 from relet.job.stored_texts import BACKFILL_PREFIX
 from relet.operations import schedules
@@ -41,13 +41,7 @@ def add_shared_subcommands(subcommands: Subcommands, kind: ScheduleKind) -> None
         "history", f"list the due times of a {noun} with their results, newest first", run_history
     )
     for subparser in (show, history):
-        subparser.add_argument(
-            "--limit",
-            type=positive_int,
-            default=DEFAULT_HISTORY_COUNT,
-            metavar="N",
-            help=f"at most N due times ({DEFAULT_HISTORY_COUNT})",
-        )
+        add_limit_flag(subparser, "due times", DEFAULT_HISTORY_COUNT)
     history.add_argument("--before", metavar="TIME", help="only due times before this one (ISO 8601): the next page")
     upcoming = subcommands.add("upcoming", f"list the next due times of a {noun}", run_upcoming)
     upcoming.add_argument("--limit", type=positive_int, default=5, metavar="N", help="N due times (5)")
@@ -60,13 +54,7 @@ def add_shared_subcommands(subcommands: Subcommands, kind: ScheduleKind) -> None
         subparser.add_argument("name", help=f"name of a {noun}")
     backfill.add_argument("start", help="the first due time (ISO 8601)")
     backfill.add_argument("end", help="due times before this one (ISO 8601)")
-    backfill.add_argument(
-        "--limit",
-        type=positive_int,
-        default=DEFAULT_BACKFILL_LIMIT,
-        metavar="N",
-        help=f"at most N runs ({DEFAULT_BACKFILL_LIMIT})",
-    )
+    add_limit_flag(backfill, "runs", DEFAULT_BACKFILL_LIMIT)
     add_confirmation_flags(backfill)
     changes = _add_change_subcommands(subcommands, noun, schedules.operations_for(kind))
     for subparser in (ls, show, history, upcoming, trigger, backfill, *changes):
