@@ -51,8 +51,7 @@ from relet.store.external_tx.application import (
     checked_vendor,
     is_lasting_sqlite_error,
 )
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE
-from relet.store.external_tx.sqlalchemy import connection_for_enqueue
+from relet.store.external_tx.sqlalchemy import AUTOCOMMIT_REFUSAL, connection_for_enqueue
 from relet.store.external_tx.sqlalchemy_discarded_jobs import watch_sessions
 from relet.store.external_tx.sqlalchemy_sessions import blocking, is_async
 from relet.store.external_tx.transactions import kind_of
@@ -174,10 +173,7 @@ class Database(ApplicationDatabase, Generic[S]):
         if connection is None:
             return None
         if is_autocommit(connection):
-            raise UsageError(
-                "The SQLAlchemy connection passed as tx is in AUTOCOMMIT mode, so a rollback would not remove the "
-                f"job. Nothing was written. {NO_TRANSACTION_ADVICE}"
-            )
+            raise UsageError(AUTOCOMMIT_REFUSAL)
         return sql_on(connection)
 
     @contextmanager

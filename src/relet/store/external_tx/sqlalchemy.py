@@ -26,6 +26,11 @@ from relet.store.external_tx.connection import (
 )
 from relet.store.external_tx.sqlalchemy_writes import own_statement
 
+AUTOCOMMIT_REFUSAL = (
+    "The SQLAlchemy connection passed as tx is in AUTOCOMMIT mode, so a rollback would not remove the job. "
+    f"Nothing was written. {NO_TRANSACTION_ADVICE}"
+)
+
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
 _PENDING = "relet_after_commit"
 """The key in `Session.info` of the statements that run after the session's commit."""
@@ -145,10 +150,7 @@ class SqlalchemyConnection:
 
     def require_transaction(self) -> None:
         if self._connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
-            raise UsageError(
-                "The SQLAlchemy connection passed as tx is in AUTOCOMMIT mode, so a rollback would not remove the "
-                f"job. Nothing was written. {NO_TRANSACTION_ADVICE}"
-            )
+            raise UsageError(AUTOCOMMIT_REFUSAL)
         if self.engine == "sqlite" and not self.in_transaction:
             # SQLite drivers begin a transaction before a write, but not before a savepoint.
             # A savepoint outside of a transaction would commit as soon as it is released.
