@@ -15,10 +15,8 @@ from relet.operations.webhooks import ShownDelivery
 from relet.records.formatting import ago, clock, plural
 from relet.records.record import to_output
 from relet.records.webhooks import Delivery, WebhookInfo
-from relet.rules.webhooks.webhook import EVENTS
+from relet.rules.webhooks.webhook import DELIVERY_STATES, EVENTS
 from relet.store.port.page import page_size
-
-STATES = ("pending", "delivered", "failed", "dropped")
 
 
 def configure(parser: Parser) -> None:
@@ -58,7 +56,7 @@ def _configure_deliveries(subcommands: Subcommands) -> None:
     ls = subcommands.add("deliveries", "list messages, or show one with its attempts", run_deliveries)
     ls.add_argument("id", nargs="?", help="the id of a message to show")
     ls.add_argument("--webhook", default="", help="only messages to this webhook")
-    ls.add_argument("--state", default="", choices=STATES)
+    ls.add_argument("--state", default="", choices=DELIVERY_STATES)
     ls.add_argument("--limit", type=int, default=50, help="list at most this many (50)")
     again = subcommands.add("redeliver", "send messages again, unchanged", run_redeliver)
     again.add_argument("ids", nargs="+", metavar="ID", help="messages")

@@ -43,6 +43,8 @@ the queue alone identifies neither a delivery nor its worker.
 TEST = "webhook.test"
 ALL = "*"
 
+DELIVERY_STATES = ("pending", "delivered", "failed", "dropped")
+
 EVENTS: Mapping[str, str] = {
     "job.succeeded": "A job has succeeded.",
     "job.failed": "An attempt of a job has failed; the job may be tried again.",

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from relet.rules.webhooks.webhook import EVENTS
+from relet.rules.webhooks.webhook import DELIVERY_STATES, EVENTS
 from relet.web.pages.page import Page, PageData, PageRequest
 
 PAGE_SIZE = 50
-STATES = ("pending", "delivered", "failed", "dropped")
 
 
 def load_page(request: PageRequest) -> PageData:
     """Return the active filters, and the delivery states and event types that can be chosen."""
-    return {"filters": _filters(request), "states": STATES, "events": EVENTS}
+    return {"filters": _filters(request), "states": DELIVERY_STATES, "events": EVENTS}
 
 
 def _filters(request: PageRequest) -> dict[str, str]:
