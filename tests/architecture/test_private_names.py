@@ -33,6 +33,7 @@ INTERNAL = {
     "_direct_fn",
     "_encode_args",
     "_folder",
+    "_from",
     "_ignored",
     "_implicit_transaction",
     "_is_capped_at_first",
@@ -52,7 +53,7 @@ INTERNAL = {
     "_write_event",
     "_write_jobs",
 }
-"""Members of `App`, `Task`, `Flow` and `Retry` that are hidden from users, but shared by Relet's modules."""
+"""Members of `App`, `Task`, `Flow`, `Retry` and `Record` that are hidden from users, but shared by Relet's modules."""
 
 
 def names_used_by(node):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from inspect import Parameter, Signature
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 MAX_WAIT_WITHOUT_DEBOUNCE = (
     "max_wait here only limits how long debounce='…' postpones a job, and debounce is not set. To get an alert when "
@@ -142,7 +142,7 @@ class _Missing:
 
     def __get__(self, instance: object, owner: type) -> Any:
         with suppress(AttributeError):  # A mixin of the user's may have a method of this name.
-            return getattr(super(self._cls, owner if instance is None else instance), self._name)
+            return getattr(cast("object", super(self._cls, owner if instance is None else instance)), self._name)
         relet_equivalent = self._advice.format(task=getattr(instance, "__name__", "task"))
         raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {relet_equivalent}", name="")
 
