@@ -20,6 +20,7 @@ class Exit(IntEnum):
     UNREACHABLE = 5
     UNHEALTHY = 6
     UNFINISHED = 75
+    FORCED = 130
 
 
 @cache
