@@ -18,7 +18,8 @@ from tests.docs.pages import ROOT
 from tests.support.postgres import PostgresServer, find_binaries
 from tests.support.waiting import until
 
-GUIDE = "".join((ROOT / f"docs/how-to/{page}.md").read_text() for page in ("postgresql", "backups"))
+PAGES = ("how-to/postgresql", "how-to/backups", "reference/databases")
+GUIDE = "".join((ROOT / f"docs/{page}.md").read_text() for page in PAGES)
 SETTINGS = {"wal_level": "logical", "fsync": "off", "wal_retrieve_retry_interval": "100ms"}
 
 
