@@ -34,6 +34,23 @@ with app.worker():
     while not stop.wait(0.1):
         pass
 """
+SLOW_SECOND_FORK = f"""
+import os, signal, threading
+from pathlib import Path
+from tests.support.waiting import until
+
+def linger():
+    if by_task[-1] and sum(by_task) == 2:
+        until(Path("go").exists)
+        if signal.sigpending():
+            Path("signalled").touch()
+
+by_task = []
+os.register_at_fork(
+    before=lambda: by_task.append(threading.current_thread() is not threading.main_thread()), after_in_child=linger
+)
+{EMBEDDED}"""
+"""An embedded worker in which a task's second fork still has the host's signal handler when the stop begins."""
 CELERY_APP = f"""
 from relet.contrib.celery import Celery
 from {tasks.__name__} import signals
@@ -144,7 +161,9 @@ def test_sigusr1_kills_no_process_of_a_supervisor(service: Service) -> None:
 
 
 @pytest.mark.parametrize(
-    "program", [EMBEDDED, f"from {tasks.__name__} import app; app.run()"], ids=["embedded", "app.run"]
+    "program",
+    [EMBEDDED, f"from {tasks.__name__} import app; app.run()", SLOW_SECOND_FORK],
+    ids=["embedded", "app.run", "a fork is still starting"],
 )
 def test_supervisor_lets_the_forks_of_an_embedded_workers_job_finish(service: Service, program: str) -> None:
     job = tasks.hold_in_executor.enqueue()
@@ -156,6 +175,7 @@ def test_supervisor_lets_the_forks_of_an_embedded_workers_job_finish(service: Se
         (service.path / "go").touch()
         up.popen.wait(WAIT_SECONDS)
     assert [attempt.outcome for attempt in job.attempts] == ["success"]
+    assert not (service.path / "signalled").exists()
     assert not list(service.path.rglob("*.workers"))
 
 

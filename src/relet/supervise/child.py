@@ -132,8 +132,9 @@ class SlotProcess:
         workers = self._workers_among(members)
         targets = stop_targets(members, workers) if self._treekill else set[int]()
         # The forks of an embedded worker's tasks have no handler, whereas those of its host have inherited the host's.
+        # A task's fork blocks the signal until it has removed that handler.
         hosts = announcement.announced_workers(announcement.forks_file(self._workers_file)).keys() & targets
-        forks = {pid for pid in descendants(members, hosts) if not members[pid].catches(number)}
+        forks = {pid for pid in descendants(members, hosts) if not members[pid].handles_now(number)}
         targets -= forks
         self._stopping = targets & workers.keys()
         if self._stopping or forks:

@@ -18,9 +18,14 @@ class Member(NamedTuple):
     parent: int
     caught_signals: int = 0
     """A bit mask of the signals for which the process has a handler. It is known only on Linux."""
+    blocked_signals: int = 0
 
     def catches(self, signal: int) -> bool:
         return bool(self.caught_signals >> (signal - 1) & 1)
+
+    def handles_now(self, signal: int) -> bool:
+        """Return whether the process has a handler for the signal, and has not blocked it."""
+        return self.catches(signal) and not self.blocked_signals >> (signal - 1) & 1
 
 
 def members_of(group: int) -> dict[int, Member]:
@@ -65,7 +70,8 @@ def _read_proc(group: int) -> Iterator[tuple[int, Member]]:
         with suppress(OSError, ValueError):
             state, parent, own_group, *fields = (folder / "stat").read_bytes().rpartition(b")")[2].split()
             if int(own_group) == group and state != b"Z":
-                yield int(folder.name), Member(int(parent), caught_signals=int(fields[28]))
+                member = Member(int(parent), caught_signals=int(fields[28]), blocked_signals=int(fields[26]))
+                yield int(folder.name), member
 
 
 def _run_ps(group: int) -> Iterator[tuple[int, Member]]:
