@@ -76,8 +76,14 @@ class Replaced:
         del vars(module)[self._name]
 
 
+def missing_attribute(module, name):
+    raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+
 def replace(module, values):
     members = {name: Replaced(module, name, value) for name, value in values.items()}
+    # Without this method, Python 3.14 optimizes a repeated lookup to read the module's dictionary directly.
+    members["__getattr__"] = missing_attribute
     # importlib creates modules with `type(sys)(name)`.
     module.__class__ = type("module", (ModuleType,), {**members, "__new__": lambda _, *args: ModuleType(*args)})
 
