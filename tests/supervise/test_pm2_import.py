@@ -1,6 +1,7 @@
 """PM2 ecosystem files and Procfiles are imported without being executed, and every omitted option is reported."""
 
 import json
+import sys
 import tomllib
 from pathlib import Path
 
@@ -9,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.supervise import pm2_import
 from relet.supervise.config import programs
 from relet.supervise.pm2_import import Imported, from_ecosystem, from_procfile, toml
 from tests.cli.conftest import Cli, cli
@@ -67,6 +67,8 @@ def test_variables_of_the_selected_pm2_environment_override_the_default_ones() -
         ("module.exports = {\n  apps: [{script: 'a', cwd: process.env.HOME}]}", 2),
         ("module.exports = {apps: [{script: `${x}`}]}", 1),
         ("module.exports = {apps: [{script: 'a' + 'b'}]}", 1),
+        ("module.exports = {\n  script: `a`}", 2),
+        ("module.exports = {script: 'a'};\n// More\nmodule.exports.cwd = 'b';\n", 3),
         ("module.exports = {apps: [", 1),
         ("", 1),
     ],
@@ -76,6 +78,28 @@ def test_javascript_code_is_rejected_with_line_number_and_hint(code: str, line: 
         from_ecosystem(code)
 
 
+@pytest.mark.parametrize(
+    "text",
+    [
+        '"use strict"\nexport default {script: "a;"}',
+        "/* module.exports = 1 */ module.exports={script: 'a;'} ; /* The end; */ // really\n",
+        '{"script": "a;", // A comment\n}',
+    ],
+)
+def test_comments_and_semicolons_around_the_exported_value_are_skipped(text: str) -> None:
+    assert from_ecosystem(text) == from_ecosystem('{"script": "a;"}')
+
+
+@pytest.mark.parametrize(
+    ("text", "message"), [(FILE, "^reading JavaScript needs json5"), ("{script: 'a'}", "not valid JSON: .* line 1")]
+)
+def test_only_json_is_read_without_json5(monkeypatch: pytest.MonkeyPatch, text: str, message: str) -> None:
+    monkeypatch.setitem(sys.modules, "json5", None)
+    assert from_ecosystem('{"script": "a.py"}')
+    with pytest.raises(UsageError, match=f"{message}.*pip install json5"):
+        from_ecosystem(text)
+
+
 def test_missing_script_or_duplicate_name_is_rejected() -> None:
     with pytest.raises(UsageError, match="needs a `script`"):
         from_ecosystem('{"name": "x"}')
@@ -83,9 +107,10 @@ def test_missing_script_or_duplicate_name_is_rejected() -> None:
         from_ecosystem('[{"script": "a.py"}, {"script": "b/a.py"}]')
 
 
+texts = st.text().filter(lambda text: "\0" not in text)
 values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
-    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(), inner, max_size=4),
+    st.none() | st.booleans() | st.integers(-(10**20), 10**20) | st.floats(-1e20, 1e20) | texts,
+    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(texts, inner, max_size=4),
     max_leaves=10,
 )
 
@@ -93,7 +118,8 @@ values = st.recursive(
 @pytest.mark.slow
 @given(values)
 def test_javascript_literal_parser_reads_any_json_value(value: object) -> None:
-    assert pm2_import.read_js_literal(f"module.exports = {json.dumps(value)};") == value
+    text = json.dumps({"script": "a.py", "env": {"VALUE": value}})
+    assert from_ecosystem(f"module.exports = {text};") == from_ecosystem(text)
 
 
 @pytest.mark.parametrize(
@@ -157,9 +183,9 @@ def test_procfile_that_gives_no_usable_programs_is_rejected(text: str, message: 
 
 def test_long_leading_comments_do_not_hang_parser() -> None:
     rule = "/" * 5_000
-    with pytest.raises(UsageError, match="line 3 is code"):
+    with pytest.raises(UsageError, match="line 3 is not plain data in JSON5: const a = 1"):
         from_ecosystem(f"{rule}\n{rule}\nconst a = 1")
-    assert pm2_import.read_js_literal(f"{'// x' * 50}\n'use strict';\n/* {rule} */ module.exports = [1]") == [1]
+    assert from_ecosystem(f"{'// x' * 50}\n'use strict';\n/* {rule} */ module.exports = {{script: 'a.py'}}")
 
 
 def test_procfile_import_follows_heroku_and_foreman_conventions() -> None:
