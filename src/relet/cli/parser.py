@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from relet.cli.width import terminal_width
+from relet.formats.suggest import nearest
 from relet.introspection.argparse import actions_of, actions_of_group, hidden_group, label_last_subcommand
 
 if TYPE_CHECKING:
@@ -139,7 +140,7 @@ class Parser(argparse.ArgumentParser):
         flags = [option for action in actions_of(self) for option in action.option_strings]
         name = flag.partition("=")[0]
         hint = self.flag_hints.get(name if name.startswith("--") else name[:2], "")
-        self.usage_error(f"there is no flag {flag!r}", None if hint else closest_match(name, flags), hint)
+        self.usage_error(f"there is no flag {flag!r}", None if hint else nearest(name, flags), hint)
 
     def usage_error(self, message: str, suggestion: str | None, fallback_hint: str = "") -> NoReturn:
         """Print a usage error and exit with status 2.
@@ -211,19 +212,12 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() or c == "\n" else ascii(c)[1:-1] for c in text)
 
 
-def closest_match(word: str, known: Iterable[str]) -> str | None:
-    """Return the known word that `word` is probably a typo of, or None if there is no close match."""
-    from relet.formats.suggest import nearest
-
-    return nearest(word, known)
-
-
 def _suggest_choice(word: str, known: list[str]) -> str | None:
     """Return the choice that the user probably meant by `word`: one with a similar spelling, or a known synonym."""
     from relet.job.state import STATE_SYNONYMS
 
     synonyms = (*_SYNONYMS.get(word, ()), STATE_SYNONYMS.get(word.lower()))
-    return closest_match(word, known) or next((synonym for synonym in synonyms if synonym in known), None)
+    return nearest(word, known) or next((synonym for synonym in synonyms if synonym in known), None)
 
 
 def positive_int(text: str) -> int:

@@ -5,6 +5,7 @@ This file tells Relet which cluster to use as its store, so a machine needs no o
 
 from __future__ import annotations
 
+import json
 import os
 from pathlib import Path
 
@@ -22,9 +23,8 @@ def is_ours(file: Path) -> bool:
     An empty file counts as Relet's too, because it is probably the result of a failed copy.
     """
     try:
-        # In a UTF-16 file, NUL bytes separate the letters, so remove them before searching for the table name.
-        content = file.read_bytes().replace(b"\0", b"")
-        return TABLE.encode() in content or not content.strip()
+        raw = file.read_bytes()
+        return TABLE in raw.decode(json.detect_encoding(raw), "replace") or not raw.strip(b"\0 \t\r\n")
     # Assume that an unreadable file is Relet's if a cluster data folder is next to it.
     # The user then gets an error, instead of a silent fallback to a SQLite file that no worker reads.
     except PermissionError:

@@ -5,12 +5,14 @@ Each `from_…` function returns the raw values that its source sets, by setting
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import json
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, cast
 
 from relet.errors import SettingsError, UsageError
+from relet.formats.suggest import nearest
 from relet.formats.textfile import decode_text_file
 from relet.runtime import cluster_file
 from relet.settings.kinds import render_url
@@ -122,17 +124,15 @@ def _sections(cwd: Path) -> Iterator[tuple[Mapping[str, object], Path]]:
                 break
 
 
-def closest(word: str, known: Iterable[str]) -> str | None:
-    """Return the known word that is most similar to `word`, or None if none is close."""
+def _reject_typo(variable: str) -> None:
+    """Raise SettingsError if an unknown variable resembles a setting as a whole.
+
+    `nearest` is too eager for a refusal. It completes a first word, and so would refuse a user's own RELET_PASSWORD.
+    """
     from difflib import get_close_matches
 
-    return next(iter(get_close_matches(word, list(known), n=1, cutoff=0.75)), None)
-
-
-def _reject_typo(variable: str) -> None:
-    closest_name = closest(variable.removeprefix(PREFIX).lower(), BY_NAME)
-    if closest_name:
-        suggestion = PREFIX + closest_name.upper()
+    if similar := get_close_matches(variable.removeprefix(PREFIX).lower(), BY_NAME, n=1, cutoff=0.75):
+        suggestion = PREFIX + similar[0].upper()
         raise SettingsError(
             f"{variable} is not a setting.\nIt looks like a typo of {suggestion}, which would silently keep its default.\n"
             f"Write {suggestion}, or unset {variable}."
@@ -143,7 +143,7 @@ def _setting_named(key: str, where: str) -> Setting:
     setting = BY_NAME.get(key.replace("-", "_"))
     if setting is not None:
         return setting
-    suggestion = _SYNONYMS.get(key) or closest(key, BY_NAME)
+    suggestion = _SYNONYMS.get(key) or nearest(key, BY_NAME)
     advice = f"Did you mean {suggestion}?" if suggestion else f"The settings are: {', '.join(BY_NAME)}."
     raise SettingsError(f"{key!r} in {where} is not a setting.\nIts value would have no effect.\n{advice}")
 
@@ -176,8 +176,7 @@ def _read_section(path: Path) -> Mapping[str, object] | None:
         raw = path.read_bytes()
     except OSError:
         return None
-    # In a UTF-16 file, NUL bytes separate the letters, so remove them before searching for "relet".
-    if path.name == "pyproject.toml" and b"relet" not in raw.replace(b"\0", b""):
+    if path.name == "pyproject.toml" and "relet" not in raw.decode(json.detect_encoding(raw), "replace"):
         return None  # Most pyproject.toml files never mention Relet, and need not be parsed.
     try:
         return _parse_section(decode_text_file(raw, path), path)

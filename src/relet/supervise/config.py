@@ -28,10 +28,11 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import SettingsError, UsageError
+from relet.formats.suggest import nearest
 from relet.formats.textsafe import shown
 from relet.settings import Settings, kinds
 from relet.settings.envfile import read_env_file
-from relet.settings.sources import closest, find_other_table
+from relet.settings.sources import find_other_table
 from relet.settings.table import BY_NAME
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts, Scaling
 from relet.work.supervised.client import REPORT_US
@@ -318,7 +319,7 @@ class _ProgramBuilder:
 
     def _reject_unknown_key(self, key: str, kind: ProgramKind) -> NoReturn:
         known = (*KEYS, *BY_NAME) if kind is ProgramKind.WORKER else KEYS
-        suggestion = closest(key, known)
+        suggestion = nearest(key, known)
         advice = (
             f"Did you mean {suggestion}?"
             if suggestion

@@ -10,7 +10,8 @@ from shlex import quote
 from relet.cli.admin.protections import confirm_resume
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
-from relet.cli.parser import Parser, Subcommands, add_limit_flag, closest_match
+from relet.cli.parser import Parser, Subcommands, add_limit_flag
+from relet.formats.suggest import nearest
 from relet.operations import limits, workers
 from relet.operations.limits import KeyPage
 from relet.operations.operation import Operation
@@ -121,7 +122,7 @@ def run_set(host: CommandHost, args: Namespace, out: Output) -> None:
                 "its code declares the limit"
             )
         else:
-            out.info(f"limit {name} is new: no worker has declared it{_typo_hint(name, closest_match(name, known))}")
+            out.info(f"limit {name} is new: no worker has declared it{_typo_hint(name, nearest(name, known))}")
 
 
 def _typo_hint(name: str, suggestion: str | None) -> str:

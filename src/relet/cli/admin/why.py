@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.cli.parser import Parser, closest_match
+from relet.cli.parser import Parser
 from relet.errors import NotFound
 from relet.formats.ids import SHOWN_DIGITS, ShortId
+from relet.formats.suggest import nearest
 from relet.job.state import State
 from relet.operations import jobs
 from relet.operations.not_found import UnregisteredRoutine, look_up
@@ -107,7 +108,7 @@ def _explain_job(host: CommandHost, text: str) -> WhyJob:
 
 def _not_found_message(store: Store, text: str) -> str:
     schedules = {row.definition.name for row in store.insights.schedules()}
-    suggestion = closest_match(text, sorted(schedules.union(*stored_names(store).values())))
+    suggestion = nearest(text, sorted(schedules.union(*stored_names(store).values())))
     hint = (
         f"Did you mean {suggestion!r}?" if suggestion else "See: relet routines ls; relet schedules ls; relet jobs ls"
     )
