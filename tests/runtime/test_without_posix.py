@@ -15,6 +15,7 @@ PROJECT = Path(__file__).with_name("windows_project")
 HIDE_POSIX = """
 import asyncio, concurrent.futures.thread, logging, random, selectors, subprocess, uuid  # These need what is hidden.
 import os, platform, select, signal, socket, sys
+import relet.runtime.platform.locks  # It uses msvcrt on Windows, for which fcntl stands in here.
 
 platform.uname()  # It is cached for the libraries that ask later.
 sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "termios", "tty", "uvloop"]))

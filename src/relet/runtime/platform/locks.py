@@ -15,7 +15,6 @@ from relet.runtime.platform.host import mounts
 if sys.platform == "win32":
     import msvcrt
 
-    AVAILABLE = True
     _OPEN_FLAGS = os.O_RDWR | os.O_BINARY
     _LOCK_FILE_MODE = 0o600
 
@@ -53,14 +52,9 @@ if sys.platform == "win32":
         return os.open(database, _OPEN_FLAGS | os.O_CREAT)
 
 else:
-    try:
-        import fcntl
-    except ImportError:
-        fcntl = None
+    import fcntl
 
-    AVAILABLE = fcntl is not None
-    """Whether this system has file locks. If not, `try_lock` excludes nothing."""
-    _OPEN_FLAGS = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)
+    _OPEN_FLAGS = os.O_RDWR | os.O_NOFOLLOW
     _LOCK_FILE_MODE = 0o1600
     """The mode includes the sticky bit, which keeps `systemd-tmpfiles` from deleting an old file.
 
@@ -70,8 +64,7 @@ else:
     def try_lock(fd: int) -> bool:
         """Lock an open file until `unlock_and_close`, without waiting. Return False if it is already locked."""
         try:
-            if fcntl is not None:
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return False
         return True

@@ -41,11 +41,10 @@ class LivenessLocks:
         self._emit = emit
         self._has_warned = False
         info = _ensure_directory(self._path)
-        self.directory_id = f"{info.st_dev}:{info.st_ino}" if info is not None and locks.AVAILABLE else ""
+        self.directory_id = f"{info.st_dev}:{info.st_ino}" if info is not None else ""
         """The lock directory's `device:inode`, which lets two processes check that they see the same directory.
 
-        Empty if this system has no file locks, or no room for the directory. A dead worker is then detected only when
-        its lease expires.
+        Empty if there is no room for the directory. A dead worker is then detected only when its lease expires.
         """
         at_fork(in_child=self._in_forked_child)
 
@@ -62,8 +61,6 @@ class LivenessLocks:
         The lock lasts until `release` is called or this process exits. The file stays empty, so that it needs no
         space. Raises OSError if it cannot be created even so.
         """
-        if not locks.AVAILABLE:
-            return
         fd = locks.open_lock_file(self._file(session_id), create=True)
         while not locks.try_lock(fd):  # Another worker may briefly hold the lock to test if this one is alive.
             pause(MS)
