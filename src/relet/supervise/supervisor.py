@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from queue import Empty, SimpleQueue
@@ -27,6 +26,7 @@ from relet.supervise.release_follower import ReleaseFollower
 from relet.supervise.slot import Slot
 from relet.supervise.state_dir import StateDirectory
 from relet.supervise.systemd import SystemdNotifier
+from relet.work.system.wakeup import Wake
 
 SIGNAL_DEBOUNCE_US = 200 * MS
 """The time within which two stop signals count as one. A terminal and a wrapper program may both send the signal."""
@@ -67,7 +67,7 @@ class Supervisor:
         self._follower = follower
         self._requests = RequestHandler(self.fleet, read, self._escalate_shutdown, emit, follower)
         self._posted: SimpleQueue[tuple[Request, Reply]] = SimpleQueue()
-        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        self._wake = Wake()
         self._signals: dict[int, None] = {}
         """The signals that have arrived but are not handled yet.
 
@@ -84,8 +84,7 @@ class Supervisor:
     def post(self, request: Request, reply: Reply = lambda _: None) -> None:
         """Submit a control request from any thread. `reply` is called in the supervisor's thread."""
         self._posted.put((request, reply))
-        with suppress(OSError):
-            self._wakeup_writer.send(b"\0")
+        self._wake.set()
 
     def run(self) -> int:
         """Run the supervisor and return its exit status.
@@ -111,6 +110,7 @@ class Supervisor:
             self._control.close()
             self._state_dir.release()
             self._notify.close()
+            self._wake.close()
         return self._status or (EXIT_UNFINISHED if self.fleet.unfinished or self._shutdown_requests > 1 else 0)
 
     def _should_exit(self) -> bool:
@@ -150,10 +150,8 @@ class Supervisor:
     # ── signals ───────────────────────────────────────────────────────────────────────────────────────────────────────
     def _install_signal_handlers(self) -> dict[int, Handler]:
         """Install the signal handlers and their wake-up socket, and return the previous handlers."""
-        self._wakeup_reader.setblocking(False)
-        self._wakeup_writer.setblocking(False)
-        self._selector.register(self._wakeup_reader, EVENT_READ, self._on_wakeup)
-        signal.set_wakeup_fd(self._wakeup_writer.fileno(), warn_on_full_buffer=False)
+        self._selector.register(self._wake, EVENT_READ, self._on_wakeup)
+        self._wake.set_on_signals()
         return {
             number: signal.signal(number, self._record_signal) for number in (signal.SIGCHLD, *self._signal_actions)
         }
@@ -177,8 +175,7 @@ class Supervisor:
         }
 
     def _on_wakeup(self) -> None:
-        with suppress(BlockingIOError):
-            self._wakeup_reader.recv(4096)
+        self._wake.clear()
         signals, self._signals = self._signals, {}
         for number in signals:
             self._signal_actions.get(number, _ignore_signal)()

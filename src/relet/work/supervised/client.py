@@ -96,6 +96,7 @@ class SupervisorClient:
                 self._shut_down_orphan()
         self._send_report()
         self._socket.close()
+        self._wake.close()
 
     def _send_report(self) -> None:
         """Send a report, unless the previous one is still unsent. A queued report would be outdated when it arrives."""
