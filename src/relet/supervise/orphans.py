@@ -18,6 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from relet.runtime.platform.host import boot_id
 from relet.supervise import strays
 from relet.supervise.process_group import members_of, stop_targets
 from relet.work.executors.guard import descendants, signal_to
@@ -114,17 +115,6 @@ def read_record(record: Path) -> list[Orphan]:
     for pid, start_time, timeout_s, needs_sigterm, mark in (line.split("\t") for line in lines if boot == boot_id()):
         recorded.append(Orphan(int(pid), start_time, float(timeout_s), needs_sigterm == "1", mark))
     return recorded
-
-
-def boot_id() -> str:
-    """Return the kernel's boot id, or "-" if the system has none.
-
-    On Linux, a process's start time counts from the boot, so it is meaningful only with the boot id. Systems without a
-    boot id report start times with the date, and do not need one.
-    """
-    with suppress(OSError):
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return "-"
 
 
 def kill(orphan: Orphan) -> None:

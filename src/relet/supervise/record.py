@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import mkstemp
 
 from relet.runtime.clock import SECOND
+from relet.runtime.platform.host import boot_id
 from relet.supervise import orphans, strays
 from relet.supervise.program import Program, ProgramKind
 
@@ -48,7 +49,7 @@ class ProcessRecord:
         Each entry of `living` is (PID, the supervisor's own number for the process, program). If the write fails, for
         example on a full disk, nothing is raised and `error` is set.
         """
-        lines = [orphans.boot_id()]
+        lines = [boot_id()]
         for pid, number, program in living:
             # If the supervisor dies, Relet's own processes notice that, but other programs must be sent SIGTERM.
             needs_sigterm = int(program.kind is ProgramKind.OTHER)

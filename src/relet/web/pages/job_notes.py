@@ -22,6 +22,7 @@ from relet.records.formatting import plural, to_epoch_us
 from relet.records.jobs import JobInfo, LogEntry
 from relet.records.record import Record, RedactedText
 from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.rules.why.words import listed
 from relet.runtime.clock import SECOND
 from relet.store.port.failures import FatalStep
 from relet.web.pages.page import PageData, PageRequest
@@ -88,7 +89,7 @@ def _note(job: JobInfo, open_steps: Sequence[StepRow], *, is_flow: bool) -> JobN
 
 def _what_flow_waits_for(open_steps: Sequence[StepRow]) -> str:
     if events := [*dict.fromkeys(step.event for step in open_steps if step.kind is StepKind.WAIT)]:
-        return f"waits for the event {events[0]}" + (f" and {len(events) - 1:,} more" if events[1:] else "")
+        return f"waits for the event {listed(events, 1)}"
     if retried := next((step for step in open_steps if step.kind is StepKind.STEP), None):
         return f"waits to retry the step {retried.label}"
     if children := sum(step.kind is StepKind.RUN for step in open_steps):

@@ -20,10 +20,9 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from io import FileIO
 from typing import Any, NamedTuple
 
-from relet.introspection.stdlib import executor_threads, multiprocessing_helpers, raw_environment, signal_handlers
+from relet.introspection.stdlib import executor_threads, raw_environment, signal_handlers
 from relet.work.system.fork_safety import flush_output
 
 TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
@@ -88,7 +87,7 @@ class ProcessState:
                     return False
         self._modules = len(sys.modules)
         random.seed()  # A seed set by this job would give later jobs the same "random" values.
-        return self._unrestorable == _unrestorable_state() and not self.threads() and not has_children()
+        return self._unrestorable == _unrestorable_state() and not self.threads()
 
     def threads(self) -> list[threading.Thread]:  # noqa: TID251  any thread
         """Return the non-daemon threads that the job left running.
@@ -165,21 +164,3 @@ def _file_identity(fd: int) -> tuple[int, int] | None:
     """Return the device and inode of the file behind a descriptor, or None if the descriptor is closed."""
     stat = _read_or_none(lambda: os.fstat(fd))
     return None if stat is None else (stat.st_dev, stat.st_ino)
-
-
-def has_children() -> bool:
-    """Return True if this process has children other than the idle helper processes of `multiprocessing`.
-
-    Return False on systems where `/proc` does not list children.
-    """
-    return bool(_children(os.getpid()) - {pid for pid in multiprocessing_helpers() if not _children(pid)})
-
-
-def _children(pid: int) -> set[int]:
-    """Return the pids of a process's children."""
-    pids: set[int] = set()
-    with suppress(OSError):
-        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208  pathlib is too slow to use after every job
-            with FileIO(f"/proc/{pid}/task/{thread}/children") as file:
-                pids.update(map(int, file.readall().split()))
-    return pids

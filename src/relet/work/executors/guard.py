@@ -21,6 +21,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -206,8 +207,9 @@ def children(pid: int) -> set[int]:
     """Return the pids of the direct children of all threads of a process."""
     pids: set[int] = set()
     with suppress(OSError):
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            pids.update(int(child) for child in (thread / "children").read_text().split())
+        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208  pathlib is too slow to use after every job
+            with FileIO(f"/proc/{pid}/task/{thread}/children") as file:
+                pids.update(map(int, file.readall().split()))
     return pids
 
 
