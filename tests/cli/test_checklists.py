@@ -57,13 +57,26 @@ def test_each_doctor_checklist_runs_all_its_checks_and_suggests_fixes(cli: Cli, 
 
 
 def test_daily_check_reports_a_queue_in_which_too_many_runs_fail(shop: SampleStore) -> None:
+    shop.store.evaluate_health(Rules())
     count(shop, "mail", succeeded=990, failed=10)
     count(shop, "reports", succeeded=2, failed=2)
+    shop.store.evaluate_health(Rules())
     assert levels(check_failure_rates(doctor_input(shop))) == {"failures": "ok"}
-    count(shop, "mail", failed=11)
+    count(shop, "mail", failed=100)
+    shop.store.evaluate_health(Rules())
     [finding] = check_failure_rates(doctor_input(shop))
-    assert finding.found == "21 of 1,011 runs in queue mail have failed in a day (2.07 %)"
-    assert levels(check_failure_rates(doctor_input(shop, 2 * DAY))) == {"failures": "ok"}
+    assert (finding.level, finding.problem) == ("warning", "queue_failing:mail")
+
+
+def test_checklists_word_a_problem_as_the_status_does(cli: Cli, shop: SampleStore) -> None:
+    shop.die("OSError: no route")
+    problems = {
+        problem["key"]: (problem["what"], problem["next"]) for problem in cli("status", "--json").json["problems"]
+    }
+    findings = cli("doctor", "--checklist", "daily", "--json").json["findings"]
+    shown = {finding["problem"]: (finding["found"], finding["next"]) for finding in findings if finding["problem"]}
+    assert len(shown) == 2
+    assert shown.items() <= problems.items()
 
 
 def test_daily_check_groups_dead_letters_that_have_similar_errors(shop: SampleStore) -> None:
@@ -72,10 +85,14 @@ def test_daily_check_groups_dead_letters_that_have_similar_errors(shop: SampleSt
         shop.die(f"ValueError: order {number} is gone")
     shop.die("OSError: no route")
     [finding] = check_unresolved_dead_letters(doctor_input(shop))
-    assert (
-        finding.found == "4 dead letters to review: mail: ValueError: order # is gone (3); mail: OSError: no route (1)"
-    )
-    assert levels(check_recurring_causes(doctor_input(shop))) == {"patterns": "warning"}
+    assert (finding.level, finding.found) == ("warning", "4 dead letters to review")
+    causes = [finding.found for finding in check_failure_rates(doctor_input(shop))]
+    assert causes == [
+        "3 jobs of mail failed permanently: ValueError: order 2 is gone",
+        "1 job of mail failed permanently: OSError: no route",
+    ]
+    [finding] = check_recurring_causes(doctor_input(shop))
+    assert (finding.check, finding.level, finding.found) == ("patterns", "warning", causes[0])
     assert levels(check_recurring_causes(doctor_input(shop, 8 * DAY))) == {"patterns": "ok"}
 
 
@@ -94,6 +111,14 @@ def test_weekly_check_distinguishes_worker_crashes_from_shutdowns(shop: SampleSt
     assert levels(check_shutdowns(doctor_input(shop))) == {"shutdowns": "ok"}
     shop.store.end_session(shop.open_session("c"), "stopped")
     assert levels(check_shutdowns(doctor_input(shop))) == {"shutdowns": "warning"}
+
+
+def test_weekly_check_fails_if_jobs_wait_without_a_worker(shop: SampleStore) -> None:
+    shop.add()
+    for session in shop.store.insights.sessions():
+        shop.store.end_session(session.id, "drained")
+    [finding] = check_restarts(doctor_input(shop, HOUR))
+    assert (finding.check, finding.level, finding.problem) == ("restarts", "bad", "no_worker")
 
 
 def test_monthly_check_warns_about_increase_in_dead_letters(shop: SampleStore) -> None:

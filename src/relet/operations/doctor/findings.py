@@ -8,6 +8,8 @@ from typing import Any
 import msgspec
 
 from relet.formats.textsafe import one_line
+from relet.operations.problems.find import describe_problem
+from relet.operations.problems.kinds import Problem
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.record import safe_text
 from relet.records.status import Finding
@@ -61,6 +63,12 @@ def warning(check: str, message: str, advice: str) -> Finding:
 def bad(check: str, message: str, advice: str) -> Finding:
     """Return a finding for a problem that an operator should fix now."""
     return _finding(check, "bad", message, advice)
+
+
+def problem_finding(check: str, problem: Problem, level: str) -> Finding:
+    """Return the finding that shows a problem together with its effects."""
+    info = describe_problem(problem)
+    return Finding(check, level, "; ".join((info.what, *info.effects)), info.next, info.key, info.since)
 
 
 def _finding(check: str, level: str, message: str, advice: str) -> Finding:
