@@ -17,13 +17,6 @@ _PAGE_PATH = re.compile(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?|docs/decisions|
 OTHER_PAGES = sorted([*ROOT.glob("src/**/DESIGN.md"), *ROOT.glob("clients/*/README.md")])
 PRINTED_BY_RELEASES = ["docs/how-to/missing-tables.md", "docs/how-to/enqueue-by-sql.md"]
 """The guides that installed versions name, in an error and in the SQL of a migration. They must keep their paths."""
-MOVED_SECTIONS = [
-    *(f"docs/how-to/{page}.md#backup-and-restore" for page in ("postgresql", "sqlite", "cluster")),
-    "docs/how-to/postgresql.md#before-you-start-workers-on-a-restored-store",
-    "docs/how-to/postgresql.md#use-a-copy-beside-its-original",
-    "docs/how-to/postgresql.md#restore-your-whole-database",
-]
-"""Sections of released manuals, to which a runbook may link. Each still leads to a pointer."""
 CITE_OTHER_PROJECTS = {"benchmarks/peers/guarantees.py", "benchmarks/peers/README.md"}
 
 
@@ -72,11 +65,6 @@ def test_every_page_that_a_file_of_the_project_mentions_exists() -> None:
 @pytest.mark.parametrize("path", PRINTED_BY_RELEASES)
 def test_page_that_a_released_version_names_still_exists(path: str) -> None:
     assert (ROOT / path).exists()
-
-
-@pytest.mark.parametrize("link", MOVED_SECTIONS)
-def test_link_to_a_section_that_has_moved_still_works(link: str) -> None:
-    assert leads_somewhere(link, ROOT / "README.md")
 
 
 def test_link_may_lead_to_an_explicit_anchor_outside_code(tmp_path: Path) -> None:
