@@ -86,7 +86,7 @@ def http() -> str:
         `GET /status`, `/queues`, `/health` and `/metrics` are cached for one second, or for five if the database is
         busy. A client has one minute to send its request, and is disconnected if it reads nothing for 30 seconds.
 
-        ## Compatibility paths
+        ## Routes at the server's root
 
         For existing scripts and monitors, the server also answers these requests at its root:
 

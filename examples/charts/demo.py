@@ -19,7 +19,7 @@ from examples.charts.gallery import gallery
 from examples.charts.order import build_order, read_request
 from examples.charts.page import page
 from examples.charts.processes import Processes
-from examples.charts.service import LEGACY_PATHS
+from examples.charts.service import MONITORING_PATHS
 from examples.charts.verify import image_error
 from examples.retry import is_met, with_retries
 from relet import State
@@ -179,7 +179,7 @@ class Demo:
             "A request with a chart's ETag gets 304 Not Modified",
             all(response.status == 304 for response in revalidated),
         )
-        statuses = {path: self.processes.client.get(path).status for path in LEGACY_PATHS}
+        statuses = {path: self.processes.client.get(path).status for path in MONITORING_PATHS}
         self.check(f"{', '.join(statuses)} respond with 200", set(statuses.values()) == {200})
         self.log(f"Summary: {len(jobs)} jobs for {len(keys)} charts. Run outcomes: {dict(outcomes)}")
 

@@ -30,10 +30,10 @@ from relet.errors import NotFound, PayloadError, ReletError, UsageError
 from relet.records import JobInfo
 
 MEDIA_TYPES = {"png": "image/png", "svg": "image/svg+xml"}
-LEGACY_PATHS = ("/health", "/worker/stats", "/distributed/stats", "/metrics")
-"""The monitoring paths that clients of older chart services expect at the root."""
-LEGACY_RECOVER_PATH = "/distributed/recover-orphans"
-"""The path to which clients of older chart services post, to requeue the jobs of dead workers immediately."""
+MONITORING_PATHS = ("/health", "/worker/stats", "/distributed/stats", "/metrics")
+"""The monitoring paths that the service answers at its root."""
+RECOVER_PATH = "/distributed/recover-orphans"
+"""The path to which a client posts to requeue the jobs of dead workers immediately."""
 
 _PAGE_POLICY = "default-src 'none'; img-src 'self'; style-src 'unsafe-inline'"
 _HEADERS = {
@@ -57,7 +57,7 @@ def service(*, open_to_all: bool = False, open_to_local: bool = False, hosts: Co
             Route("/charts/{id}", show_chart),
             Route("/images/{name}", show_image),
             Mount("/relet", dashboard),
-            *(Route(path, dashboard) for path in (*LEGACY_PATHS, LEGACY_RECOVER_PATH)),
+            *(Route(path, dashboard) for path in (*MONITORING_PATHS, RECOVER_PATH)),
         ],
         exception_handlers={ReletError: unavailable},
     )
