@@ -35,7 +35,8 @@ def repository(tmp_path: Path) -> Path:
 
 
 def test_npm_package_has_the_version_of_relet():
-    assert json.loads((ROOT / "package.json").read_text())["version"] == command_json("version")["relet"]
+    in_npm_spelling = command_json("version")["relet"].replace(".dev", "-dev.")
+    assert json.loads((ROOT / "package.json").read_text())["version"] == in_npm_spelling
 
 
 @pytest.mark.system
