@@ -505,30 +505,6 @@ func TestSearchForAnUnknownFieldSurvivesAPanicInUnmarshalJSON(t *testing.T) {
 	})
 }
 
-func TestUnknownArgumentIsSnoozedForALimitedTimeIfTheServerIsTooOld(t *testing.T) {
-	task := Typed(func(context.Context, struct{}, Job) (any, error) { return nil, nil })
-	reports := script{
-		tasks: []TaskFunc{task, task, task},
-		intercept: func(request workRequest, _ int, answer *workAnswer) *reply {
-			for index, job := range answer.Jobs {
-				answer.Jobs[index].Claim = map[string]json.Number{"0": "120", "1": "121", "2": "1"}[job.Job]
-				if job.Job == "2" { // A new server sends this job, and an old one gets its report.
-					answer.Jobs[index].Unchecked = []string{}
-				}
-			}
-			for _, report := range request.Done {
-				if report.Unknown != "" {
-					return problem(400, "usage")
-				}
-			}
-			return nil
-		},
-	}.expect(context.Background(), t, "", "retry=false aborted=false the worker does not know the argument id;", "")
-	if reports[0].Snooze != 30 || reports[2].Snooze != 30 {
-		t.Errorf("got %+v", reports)
-	}
-}
-
 func TestEnqueueTellsARefusalFromAnUnknownOutcome(t *testing.T) {
 	ctx, timeOut := context.WithCancel(context.Background())
 	refuses := serve(t, func([]byte, http.Header) *reply { return problem(422, "payload") })

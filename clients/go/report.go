@@ -26,7 +26,6 @@ type runReport struct {
 	Retry   any             `json:"retry,omitempty"`
 	Aborted bool            `json:"aborted,omitempty"`
 	Unknown string          `json:"unknown,omitempty"`
-	Snooze  int             `json:"snooze,omitempty"`
 
 	// replacesInvalid marks the substitute for a report that the server refused as invalid.
 	replacesInvalid bool
@@ -160,11 +159,6 @@ func (o *reportOutbox) isolateInvalid(batch []runReport, detail string) bool {
 	}
 	if len(batch) == 0 || batch[0].replacesInvalid {
 		return false
-	}
-	if batch[0].Unknown != "" {
-		// During an upgrade, an old server may get the report of a job that a new server has sent.
-		o.reports[0] = batch[0].forOldServer()
-		return true
 	}
 	detail = strings.TrimSuffix(detail, " Nothing was done.") // That is true of the request, but not of the job.
 	message := fmt.Sprintf("the task has run, but the server refused its result or error: %.500s", detail)

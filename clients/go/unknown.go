@@ -9,12 +9,6 @@ import (
 	"strings"
 )
 
-// With a server that does not accept the report "unknown", a job is snoozed instead. These snoozes add up to an hour.
-const (
-	unknownArgumentSnoozeSeconds = 30
-	maxUnknownArgumentSnoozes    = 120
-)
-
 // unknownArgumentError means that a task was not started, because its struct has no field for a part of the arguments.
 type unknownArgumentError struct{ path string }
 
@@ -122,12 +116,4 @@ func sortedArgumentKeys(members map[string]any) []string {
 
 func argumentMemberPath(path, key string) string {
 	return strings.TrimPrefix(path+"."+key, ".")
-}
-
-// forOldServer replaces a report with the field "unknown", for a server that does not accept that field.
-func (r runReport) forOldServer() runReport {
-	if claim, _ := r.Claim.Int64(); claim <= maxUnknownArgumentSnoozes {
-		return runReport{Job: r.Job, Claim: r.Claim, Snooze: unknownArgumentSnoozeSeconds}
-	}
-	return r.failed(unknownArgumentError{r.Unknown}.Error()+"; update it, and then retry the job", false, false)
 }

@@ -118,8 +118,6 @@ type workerLoop struct {
 	warnings []string
 	reported chan struct{}
 
-	oldServerWarning sync.Once
-
 	// The context `draining` ends first at shutdown, `running` after the grace period, and `connected` last.
 	draining, running, connected context.Context
 
@@ -246,15 +244,6 @@ func (w *workerLoop) start(job Job) {
 	run := &activeRun{runReport{Job: job.Job, Claim: job.Claim}, abort, time.AfterFunc(time.Hour, abort)}
 	w.runs[run.report.key()] = run
 	go executeJob(ctx, w.tasks[job.Task], job, func(report runReport) {
-		// Only a server that sends "unchecked" accepts "unknown".
-		if report.Unknown != "" && job.Unchecked == nil {
-			w.oldServerWarning.Do(func() {
-				w.log.Warn("relet: postponing jobs with an argument that the task's struct lacks; "+
-					"upgrade the server, which is too old to tell a default from an argument that was passed",
-					"task", job.Task, "argument", report.Unknown)
-			})
-			report = report.forOldServer()
-		}
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		w.finish(report)

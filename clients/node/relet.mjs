@@ -17,9 +17,6 @@ const MAX_ERROR_CHARS = 4_000;
 const MAX_STACK_CHARS = 16_000;
 const MAX_CAUSES = 10;
 const MAX_PATH_CHARS = 500;
-// With a server that does not accept the report `unknown`, a job is snoozed instead. These snoozes add up to an hour.
-const UNKNOWN_SNOOZE_S = 30;
-const MAX_UNKNOWN_SNOOZES = 120;
 const SHUTDOWN_SIGNALS = ["SIGTERM", "SIGINT"];
 
 export class ReletError extends Error {
@@ -103,7 +100,6 @@ class Worker {
   #runs = new Map();
   #outbox = new Outbox();
   #warnings = [];
-  #warnedOfOldServer = false;
   #draining = false;
   #stopped = false;
   #shutdownSteps = [() => this.#drain(), () => this.#abortRuns(), () => this.#abandonRuns(), () => this.#stop()];
@@ -209,21 +205,9 @@ class Worker {
     this.#runs.set(key, run);
     const { handler, params } = this.#tasks.get(job.task);
     const unknown = params && findUnknown(job.args, params, new Set(job.unchecked));
-    if (unknown) {
-      this.#warnOnceIfServerIsOld(job, unknown);
-      return run.leaveToNewerCode(unknown);
-    }
+    if (unknown) return run.leaveToNewerCode(unknown);
     // Tasks start after the lease timers are set, because a task may block the event loop for a while.
     queueMicrotask(() => run.execute(handler));
-  }
-
-  #warnOnceIfServerIsOld(job, unknown) {
-    if (job.unchecked || this.#warnedOfOldServer) return;
-    this.#warnedOfOldServer = true;
-    this.#log(
-      `postponing jobs of ${job.task}, because its params lack ${unknown}; ` +
-        "upgrade the server, which is too old to tell a default from an argument that was passed",
-    );
   }
 
   async #waitForReport() {
@@ -267,10 +251,9 @@ class Run {
     }
   }
 
-  /** Gives the job back without starting its task. A server that sends `unchecked` accepts the report `unknown`. */
+  /** Gives the job back without starting its task. */
   leaveToNewerCode(path) {
-    const unknown = path.slice(0, MAX_PATH_CHARS);
-    this.#end(this.#job.unchecked ? { unknown } : unknownForOldServer(this.#job.claim, unknown));
+    this.#end({ unknown: path.slice(0, MAX_PATH_CHARS) });
   }
 
   abortAfter(seconds) {
@@ -320,9 +303,7 @@ class Report {
 
   /** Returns the substitute for a report that the server refused as invalid, which is usually a permanent failure. */
   refused(detail) {
-    const { job, claim, aborted, unknown } = this.fields;
-    // During an upgrade, an old server may get the report of a job that a new server has sent.
-    if (unknown) return new Report({ job, claim }, unknownForOldServer(claim, unknown));
+    const { job, claim, aborted } = this.fields;
     const reason = detail.replace(/ Nothing was done\.$/, ""); // That is true of the request, but not of the job.
     const error = `the task has run, but the server refused its result or error: ${reason.slice(0, 500)}`;
     return Object.assign(new Report({ job, claim }, { error, retry: false, aborted }), { replacesInvalid: true });
@@ -406,12 +387,6 @@ function findUnknown(value, known, unchecked, path = "") {
     const unknown = fields.size && findUnknown(member, fields, unchecked, memberPath);
     if (unknown) return unknown;
   }
-}
-
-/** Returns the outcome that replaces `unknown` for a server that does not accept it. */
-function unknownForOldServer(claim, path) {
-  if (claim <= MAX_UNKNOWN_SNOOZES) return { snooze: UNKNOWN_SNOOZE_S };
-  return { error: `the worker does not know the argument ${path}; update it, and then retry the job`, retry: false };
 }
 
 // ── Errors of tasks ──

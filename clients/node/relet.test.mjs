@@ -289,22 +289,6 @@ test("arguments and the results of parents arrive unchanged", async (t) => {
   }
 });
 
-test("a job with an unknown argument is snoozed for a limited time if the server is too old", async (t) => {
-  const task = { params: [], run: assert.fail };
-  const logged = [];
-  const args = ['{"a":1},"claim":120', '{"a":1},"claim":121'];
-  const [snoozed, failed] = await runJobs(t, task, { args, log: (message) => logged.push(message) });
-  assert.deepEqual(snoozed, { job: "0", claim: 120, snooze: 30 });
-  assert.match(failed.error, /does not know the argument a;/);
-  assert.equal(failed.retry, false);
-  assert.equal(logged.length, 1);
-  assert.match(logged[0], /upgrade the server/);
-
-  const intercept = ({ done }) => done.some((report) => report.unknown) && problem(400, "usage");
-  const reports = await runJobs(t, task, { args: ['{"a":1},"unchecked":[]'], intercept });
-  assert.deepEqual(reports, [{ job: "0", claim: 1, snooze: 30 }]);
-});
-
 test("invalid params are refused when the worker starts", async () => {
   const run = () => {};
   const tasks = [{ run }, { params: [] }, ...["a", [1], [""], ["a..b"], ["a[].b"]].map((params) => ({ params, run }))];
