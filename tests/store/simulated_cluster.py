@@ -20,7 +20,7 @@ from apsw import Connection
 from relet.clock import Clock, ManualClock
 from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.cluster.folder import HealthyTimes, NodeState
-from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, NotSent, Queued, WriterTicket
+from relet.store.cluster.log import Entry, LoggedEntry, NoAnswer, NotSent, Queued, WriterTicket
 from relet.store.cluster.relay_calls import RelayOutcome, RelayRequest
 from relet.store.cluster.relay_client import RelayClient
 from relet.store.cluster.relay_commit import RelayCommitter
@@ -111,7 +111,7 @@ class SimulatedNode(ClusterDbConnection):
         self.number, self.log, self.copy = number, log, _cloned(_template_replica().raw, target)
         # This saves some milliseconds in each test.
         self.copy._checked = self.copy.cookie(), self.copy.position().layout
-        self.node_state: NodeState | None = NodeState(barrier=2, format=FORMAT)
+        self.node_state: NodeState | None = NodeState(barrier=2)
         self.reads_lag = False
         self.has_relay = False
         self.contended_at: int | None = None

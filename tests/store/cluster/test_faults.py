@@ -31,7 +31,7 @@ from relet.store.cluster.etcd import KeyValue, prefix_range
 from relet.store.cluster.etcd_log import MEAN_BYTES, PAGE_REVISIONS, PART_PREFIX, QUEUE_PREFIX, EtcdLog
 from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import FORMAT, PART_BYTES, Entry, LoggedEntry, NoAnswer, Trimmed, WriterTicket
+from relet.store.cluster.log import PART_BYTES, Entry, LoggedEntry, NoAnswer, Trimmed, WriterTicket
 from relet.store.cluster.members import remove_member
 from relet.store.cluster.node import monitor
 from relet.store.cluster.node.state import NodeContext, WriterQueue
@@ -307,7 +307,6 @@ def test_very_large_transaction_is_replicated_to_all_nodes(nodes: LocalCluster):
             own.commit()
         return True
 
-    eventually(lambda: nodes.folder(1).state().format == FORMAT)
     nodes.kill(3)
     eventually(write)
     for _ in range(2 * PAGE_REVISIONS):
@@ -354,10 +353,6 @@ def test_store_prompts_etcd_to_free_memory_after_a_large_write(nodes: LocalClust
         return requests() - before > 200
 
     eventually(write)
-
-
-def test_all_nodes_switch_to_the_newest_replication_log_format(nodes: LocalCluster):
-    until(lambda: all((state := nodes.folder(node).state()) and state.format == FORMAT for node in NODES), 60, 0.2)
 
 
 TEN_MINUTES_AHEAD = """

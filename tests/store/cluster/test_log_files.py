@@ -27,7 +27,7 @@ def test_etcd_log_lines_are_reformatted_and_those_without_a_timestamp_are_skippe
     assert messages == ["warn: slow fdatasync took=2s", "panic: not implemented"]
 
 
-def test_workers_are_requested_without_a_source_that_older_nodes_refuse(tmp_path: Path):
+def test_workers_are_requested_by_a_field_of_their_own(tmp_path: Path):
     folder = NodeFolder(tmp_path, 2)
     LogFile(folder, "node").write("elected")
     LogFile(folder, "worker").write("started")

@@ -10,7 +10,6 @@ import apsw
 import pytest
 
 from relet.job.outcome import Ended
-from relet.store.cluster.folder import NodeState
 from relet.store.cluster.log import Entry, Replayed
 from relet.store.cluster.recorder import REPLAYABLE
 from relet.store.cluster.replica import Damaged
@@ -49,15 +48,9 @@ def test_finishing_and_claiming_jobs_uses_statement_based_replication(bed: Clust
     assert turn(bed, bed.db()) == (2, 4 * 16)
 
 
-def test_cluster_uses_row_based_replication_while_an_older_node_needs_it(bed: ClusterBed):
-    db = bed.db()
-    db.node_state = NodeState(barrier=2, format=1)
-    assert turn(bed, db) == (1, 0)
-
-
 def test_write_that_fires_a_trigger_is_replicated_as_rows_instead_of_sql(bed: ClusterBed):
     bed.rows("create trigger dice after insert on relet_finished begin insert into t (n) values (random()); end")
-    assert turn(bed, bed.db()) == (1, 0)
+    assert turn(bed, bed.db()) == (2, 0)
     assert bed.rows("select count(*) from t") == [(17,)]
 
 

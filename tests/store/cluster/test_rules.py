@@ -4,7 +4,7 @@ import pytest
 
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.store.cluster.etcd import KeyEvent, KeyValue
-from relet.store.cluster.etcd_log import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
+from relet.store.cluster.etcd_log import KEEP_BYTES, NodeReport, is_outvoted, trim_point
 from relet.store.cluster.etcd_process import MemberVersions, Version, version_conflict
 from relet.store.cluster.node.monitor import ClockWatch
 from relet.store.cluster.node.state import WriterQueue
@@ -112,8 +112,3 @@ def test_write_lock_is_timed_only_while_another_node_waits_for_it():
     clock.advance(SECOND)
     queue.apply_event(KeyEvent(ticket(3, 6)))
     assert queue.holder() == (2, SECOND, 1000, [ticket(2, 5)])
-
-
-@pytest.mark.parametrize(("formats", "common"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((2, 2), 1)])
-def test_new_log_format_is_used_only_when_all_three_nodes_support_it(formats: tuple[int, ...], common: int):
-    assert common_format({node: NodeReport(1, 1, format=one) for node, one in enumerate(formats, 1)}) == common

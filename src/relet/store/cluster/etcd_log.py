@@ -203,15 +203,13 @@ class NodeReport(msgspec.Struct, frozen=True):
 
     The field `number` gives the same position as a log entry number.
     """
-    now: int = 0
-    """The node's wall-clock time when it wrote the report. Older versions of Relet compare their clocks with it."""
     schema: int = 0
     """The newest schema version that the node's version of Relet knows."""
     compared: int = 0
     digest: str = ""
     """A checksum of the node's database, taken at entry number `compared` of the cluster's replicated log."""
     format: int = 1
-    """The newest log entry format that the node can read."""
+    """The newest log entry format that the node can read. Nodes of 0.9.0 write none that is newer."""
 
 
 def report_key(node: int) -> bytes:
@@ -231,11 +229,6 @@ def trim_point(reports: Mapping[int, NodeReport], log_bytes: int) -> int:
     """
     revisions = sorted(reports[node].revision if node in reports else 0 for node in NODES)
     return revisions[1 if log_bytes > KEEP_BYTES else 0]
-
-
-def common_format(reports: Mapping[int, NodeReport]) -> int:
-    """Return the newest format of the replicated log's entries that all cluster nodes are known to read."""
-    return min(reports[node].format if node in reports else 1 for node in NODES)
 
 
 def is_outvoted(node: int, reports: Mapping[int, NodeReport]) -> bool:

@@ -261,7 +261,7 @@ def stored_versions(folder: NodeFolder) -> MemberVersions:
     """Return the etcd program version and data format version that this node last ran with, read from its folder."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(folder.etcd_versions.read_bytes(), type=MemberVersions)
-    # Earlier versions of Relet did not save etcd's versions, so search etcd's database file instead.
+    # A folder need not have that file, so search etcd's database file instead.
     # The version directly follows the text "clusterVersion".
     # Take the highest one, because freed pages may still hold older ones.
     with (

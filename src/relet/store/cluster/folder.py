@@ -16,6 +16,7 @@ from typing import NamedTuple
 from relet.errors import Refused
 from relet.job.stored_texts import NODE_STARTING
 from relet.runtime.clock import MS, pause
+from relet.store.cluster.log import FORMAT
 
 _BARRIER_BYTES = 8
 _OBSTACLE_BYTES = 2_000
@@ -50,8 +51,6 @@ class NodeState(NamedTuple):
     """
     is_full: bool = False
     """True if the node refuses writes because its disk or the cluster's replicated log is full."""
-    format: int = 0
-    """The newest log entry format that all three nodes can read, or 0 if that is not known yet."""
     relay: int = 0
     """The node that commits enqueues and turns in groups, or 0 if there is none. See `relay_calls.py`."""
     relay_known_at: int = 0
@@ -157,15 +156,12 @@ class StateWriter:
         self._descriptor = descriptor
         self.set_obstacle(NODE_STARTING, is_full=False)
         self.set_barrier(0)
-        self.set_format(0)
+        os.pwrite(descriptor, FORMAT.to_bytes(_FORMAT_BYTES), _FORMAT_OFFSET)  # Writers of 0.9.0 read this.
         self.set_relay(0, 0)
         os.pwrite(descriptor, bytes(_TIME_BYTES), _CONTENDED_OFFSET)
 
     def set_barrier(self, barrier: int) -> None:
         os.pwrite(self._descriptor, barrier.to_bytes(_BARRIER_BYTES), 0)
-
-    def set_format(self, format_: int) -> None:
-        os.pwrite(self._descriptor, format_.to_bytes(_FORMAT_BYTES), _FORMAT_OFFSET)
 
     def set_relay(self, node: int, now: int) -> None:
         os.pwrite(self._descriptor, bytes([node]) + now.to_bytes(_TIME_BYTES), _RELAY_OFFSET)
@@ -182,12 +178,11 @@ class StateWriter:
 
 
 def _decode_state(data: bytes) -> NodeState:
-    """Decode the state file. A field that an earlier release has not written reads as 0."""
+    """Decode the state file. A field beyond the end of the file reads as 0."""
     return NodeState(
         barrier=int.from_bytes(data[:_BARRIER_BYTES]),
         obstacle=data[_BARRIER_BYTES + 1 : _FORMAT_OFFSET].partition(b"\0")[0].decode(errors="replace"),
         is_full=any(data[_BARRIER_BYTES : _BARRIER_BYTES + 1]),
-        format=int.from_bytes(data[_FORMAT_OFFSET:_NODE_HEALTHY_OFFSET]),
         relay=int.from_bytes(data[_RELAY_OFFSET:_RELAY_KNOWN_OFFSET]),
         relay_known_at=int.from_bytes(data[_RELAY_KNOWN_OFFSET:_CONTENDED_OFFSET]),
         contended_at=int.from_bytes(data[_CONTENDED_OFFSET:]),

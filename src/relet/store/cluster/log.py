@@ -10,21 +10,19 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from relet.errors import SchemaMismatch, StoreUnavailable, Unstorable
+from relet.errors import SchemaMismatch, Unstorable
 
-REPLAY_FORMAT = 2
-"""The first version of the replication log's format in which an entry can hold SQL statements as well as rows."""
+WHOLE_FORMAT = 2
+"""The first byte of an entry that is stored as one value. A stored entry may also begin with 1, and is read alike."""
 SPLIT_FORMAT = 3
-"""The first entry format that allows a large entry to be stored in parts, and has `Entry.compare_counters`."""
+"""The first byte of an entry that is stored in parts."""
 FORMAT = SPLIT_FORMAT
-"""The newest log entry format that this version can read. Each entry is written in the oldest format that fits it."""
+"""The newest log entry format that this version can read."""
 
 PART_BYTES = 1_000_000
 """The size above which an entry is stored in parts, because etcd is designed for small values."""
-MAX_ENTRY_BYTES = 8_000_000
-"""The maximum size of an unsplit entry. etcd accepts larger values, but then cannot read its own write-ahead log."""
-MAX_SPLIT_ENTRY_BYTES = 64_000_000
-"""The maximum size of a log entry that is split into pieces. All other writes wait while the pieces are sent."""
+MAX_ENTRY_BYTES = 64_000_000
+"""The maximum size of an entry. All other writes wait while its parts are sent."""
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True):
@@ -62,25 +60,15 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     compare_counters: bool = False
     """True if the comparison of the nodes' databases includes SQLite's counters, such as `autoincrement` sequences."""
 
-    def encode(self, common_format: int = FORMAT) -> bytes:
-        """Serialize and compress the entry. Raises Unstorable if it is too large for the log.
-
-        `common_format` is the newest format that all nodes can read, or 0 if that is not known yet.
-        """
+    def encode(self) -> bytes:
+        """Serialize and compress the entry. Raises Unstorable if it is too large for the log."""
         body = zlib.compress(msgspec.msgpack.encode(self), 1)
-        may_split = common_format >= SPLIT_FORMAT
-        limit = MAX_SPLIT_ENTRY_BYTES if may_split else MAX_ENTRY_BYTES
-        if len(body) >= limit:
-            if not common_format:
-                raise StoreUnavailable("This node of the cluster is starting. Nothing was written; repeat the call.")
-            until_nodes_upgraded = "" if may_split else " until all three nodes have run this version of Relet"
+        if len(body) >= MAX_ENTRY_BYTES:
             raise Unstorable(
                 f"This transaction is {len(body) / 1e6:.1f} MB after compression, and a cluster accepts at most "
-                f"{limit / 1e6:.0f} MB{until_nodes_upgraded}. Nothing was written. Split it into smaller transactions."
+                f"{MAX_ENTRY_BYTES / 1e6:.0f} MB. Nothing was written. Split it into smaller transactions."
             )
-        if may_split and len(body) >= PART_BYTES:
-            return bytes([SPLIT_FORMAT]) + body
-        return bytes([REPLAY_FORMAT if self.earlier else 1]) + body
+        return bytes([SPLIT_FORMAT if len(body) >= PART_BYTES else WHOLE_FORMAT]) + body
 
     @staticmethod
     def decode(data: bytes) -> Entry:

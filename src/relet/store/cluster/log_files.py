@@ -39,7 +39,7 @@ class LogQuery(msgspec.Struct, frozen=True):
     lines: Annotated[int, msgspec.Meta(ge=0)]
     sources: tuple[Source, ...] = NODE_SOURCES
     workers: bool = False
-    """Whether to add the workers' file. A node of Relet 0.2 ignores this field, but would refuse an unknown source."""
+    """Whether to add the workers' file. It is requested here, and not in `sources`."""
 
     @classmethod
     def of(cls, lines: int, source: Source | None) -> LogQuery:
@@ -84,7 +84,7 @@ def read_logs(folder: NodeFolder, query: LogQuery) -> list[LogLine]:
     for source in sources:
         for line in deque(_lines_of(_paths(folder, source)), min(query.lines, MAX_FILE_BYTES)):
             stamp, _, message = line.rstrip().partition(" ")
-            # Skip a line without a valid timestamp. It was cut off, or was written by an earlier version of Relet.
+            # Skip a line without a valid timestamp, such as one that was cut off.
             with suppress(ValueError):
                 if (at := datetime.fromisoformat(stamp)).tzinfo:
                     found.append(LogLine(at, folder.number, source, readable(message) if source == "etcd" else message))

@@ -56,7 +56,7 @@ def migrate(cluster: Cluster, report: Report | None = None) -> int:
 def run_step(db: ClusterDbConnection, step: SchemaStep) -> bool:
     """Apply one migration step on all nodes. Returns False if another process has already applied it.
 
-    The step is replicated as SQL text, so that nodes with an older version of Relet can apply it.
+    The step is replicated as SQL text, so that a node of the previous release, which lacks it, can apply it.
     """
     with db.write() as tx:
         if version(tx.driver)[0] >= step.version:

@@ -69,7 +69,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The URLs that this node's etcd uses to reach the cluster's nodes, by node number."""
     version: str = ""
     relay_member: str = ""
-    """The id of the node's etcd member. A node of 0.7.0 or earlier has no relay, and leaves this empty."""
+    """The id of the node's etcd member."""
     now: int = 0
     skew_us: int = 0
     """How far the node's clock is ahead of the clock of the machine that requested this status. Negative if behind.

@@ -91,18 +91,14 @@ class ChangeRecorder:
         return False
 
     @contextmanager
-    def recording(self, *, replays: bool) -> Generator[None]:
-        """Record the changes made in the block, which must be entered at the start of a transaction.
-
-        `replays` allows replayed statements. Older versions of Relet cannot read them, so pass True only if every node
-        can.
-        """
+    def recording(self) -> Generator[None]:
+        """Record the changes made in the block, which must be entered at the start of a transaction."""
         raw = self.replica.raw
         self._cookie = self.replica.cookie()
         self._counters = read_counters(self.replica.driver)
         self._traced = []
         self._script = ()
-        self._earlier, self._replays, self._running = [], None if replays else False, None
+        self._earlier, self._replays, self._running = [], None, None
         self._begin_session()
         try:
             raw.exec_trace = self._trace

@@ -44,7 +44,7 @@ BYPASS_US = 10 * SECOND
 MAX_BUSY_US = 10 * SECOND
 """How long a call is sent again to a relay that is busy."""
 RELAY_KNOWN_US = 3 * SECOND
-"""How long the node's word on who relays is good. A node of 0.7.0 leaves that field of the state file as it finds it."""
+"""How long the relay in the node's state file is trusted after the node has last checked it."""
 CHANGEOVER_US = 500 * MS
 """When a node stops using the relay, its last relayed calls overtake its own writes. For this time, that is ignored."""
 MAX_IDLE_US = 20 * SECOND

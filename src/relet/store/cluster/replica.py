@@ -245,8 +245,7 @@ class Counters(NamedTuple):
     """The counters of a SQLite database: `application_id`, `user_version` and each table's last `autoincrement` id.
 
     SQLite's session extension, which records all other changes for the cluster, does not record these. A change to a
-    counter is therefore sent as SQL text that sets the new value. Nodes with an older version of Relet can run that
-    too.
+    counter is therefore sent as SQL text that sets the new value.
     """
 
     application_id: int

@@ -16,7 +16,6 @@ from relet.store.cluster.etcd import has_version, put
 from relet.store.cluster.etcd_log import (
     LOG_KEY,
     NodeReport,
-    common_format,
     is_outvoted,
     read_reports,
     report_key,
@@ -44,11 +43,6 @@ class PeriodicTasks:
         self._db = open_connection(node.cluster, node.folder, node.clock)
         self._quarantine = Quarantine("lapse leases", node.clock, node.emit)
         self._leases = LeaseWatch(self._db, node.clock.boot(), self._quarantine)
-        self._last_reports: dict[int, NodeReport] = {}
-        """The last report seen from each node, which says which formats of the replicated log the node can read.
-
-        The reports are remembered here because a node deletes its report from etcd while it downloads a new database.
-        """
         self._checked_at: int | None = None
         """When this node last checked for expired worker leases. None if the latest check was skipped or failed."""
         self._reported_at = 0
@@ -59,8 +53,6 @@ class PeriodicTasks:
         node = self._node
         checked_at, self._checked_at = self._checked_at, None
         reports = read_reports(self._etcd)
-        self._last_reports |= reports
-        node.state.set_format(common_format(self._last_reports))
         if node.status.applied is None:
             return
         if not node.status.obstacle:
@@ -91,7 +83,7 @@ class PeriodicTasks:
                 number, revision, *_ = replica.sync()
             node.update_status(synced_revision=revision)
             compared = status.compared if status.digest else 0
-            report = NodeReport(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest, FORMAT)
+            report = NodeReport(number, revision, newest("sqlite"), compared, status.digest, FORMAT)
             self._etcd.transact(put(report_key(node.number), msgspec.json.encode(report)))
             node.update_status(synced=number)
             self._reported_at, reports = node.clock.steady(), read_reports(self._etcd)
