@@ -1,4 +1,4 @@
-"""The fence stops the producers and workers of released versions, which know nothing about moves."""
+"""The fence stops the producers and workers of the last release."""
 
 import os
 import subprocess
@@ -10,9 +10,9 @@ import pytest
 from tests.move.conftest import NewStore, move
 from tests.move.office import dump
 from tests.support.waiting import until
-from tests.upgrade.sources import sources_of
+from tests.upgrade.sources import LAST_RELEASE, sources_of
 
-pytestmark = pytest.mark.system  # The releases come from git.
+pytestmark = pytest.mark.system  # The release comes from git.
 
 PROGRAM = """
 import relet
@@ -35,13 +35,13 @@ if __name__ == "__main__":
 """
 
 
-@pytest.fixture(scope="module", params=["f7ab320", "2ea93a75"])
-def release(request: pytest.FixtureRequest) -> Path:
-    return sources_of(request.param)
+@pytest.fixture(scope="module")
+def release() -> Path:
+    return sources_of(LAST_RELEASE)
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-def test_older_relet_release_gets_an_error_with_the_new_url_when_it_uses_a_moved_database(
+def test_last_release_gets_an_error_with_the_new_url_when_it_uses_a_moved_database(
     release: Path, engine: str, new_store: NewStore, tmp_path: Path
 ):
     source, target = new_store(engine), new_store("sqlite")

@@ -145,14 +145,14 @@ def test_each_payment_is_made_once_through_a_rename_kills_and_a_rollback(shop):
     assert not (shop.deployment.folder / "refunded").exists()
 
 
-def test_last_release_pays_twice_after_the_same_rename(shop):
+def test_rename_that_changes_the_task_name_pays_twice(shop):
     """This is the control, which shows that the rehearsal can notice a second payment."""
     shop.install(BEFORE)
-    old = shop.deployment.worker(sources_of(LAST_RELEASE), "old")
+    old = shop.deployment.worker(CURRENT, "old")
     with shop.taking_orders():
         shop.wait_for_new_payments(old)
     stop(old)
-    shop.install(renamed_as_in_guide())
-    shop.deployment.worker(sources_of(LAST_RELEASE), "new")
+    shop.install(BEFORE.replace("charge", "charge_card"))
+    shop.deployment.worker(CURRENT, "new")
     shop.finish_orders()
     assert max(shop.payments().values()) == 2

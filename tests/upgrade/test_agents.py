@@ -1,4 +1,4 @@
-"""Agents in flows that 0.5.0 began repeat nothing after an upgrade that also changes their model, or after a rollback."""
+"""Agents in flows repeat nothing after an upgrade that also changes their model, or after a rollback."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ import pytest
 
 from relet import App
 from tests.support.waiting import until
-from tests.upgrade.sources import ROOT, sources_of
+from tests.upgrade.sources import LAST_RELEASE, ROOT, sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment, deployment
 
 __all__ = ["deployment"]
@@ -68,7 +68,7 @@ async def ticket(flow: AsyncFlow, rounds: int, falls_back: bool) -> int:
 def test_agent_repeats_nothing_when_the_other_release_resumes_its_flow(
     deployment: MixedDeployment, tmp_path: Path, rolls_back: bool
 ) -> None:
-    old, new = sources_of("c275b2a6"), ROOT / "src"
+    old, new = sources_of(LAST_RELEASE), ROOT / "src"
     first, second, later_model, cents = (new, old, "small", 20) if rolls_back else (old, new, "large", 200)
     (tmp_path / "shop.py").write_text(SHOP)
     (tmp_path / "model").write_text("small")
