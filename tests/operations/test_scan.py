@@ -176,7 +176,7 @@ def test_request_that_runs_out_of_time_without_a_match_continues_at_its_cursor(
 
 def test_cursor_of_another_action_is_refused(app: App):
     with pytest.raises(UsageError, match="another request"):
-        request(app, jobs.delete_many, all=True, cursor="ready:")
+        request(app, jobs.delete_many, all=True, cursor="ready::1")
 
 
 def test_purge_finds_a_rare_queue_among_many_delayed_jobs(app: App):

@@ -147,24 +147,6 @@ def test_task_that_breaks_a_second_after_a_success_becomes_critical(shop: BusySh
     assert (problem.alert, problem.since) == ("critical", shop.app.status().now - timedelta(minutes=5))
 
 
-def test_success_that_an_older_worker_has_counted_keeps_failures_a_warning(shop: BusyShop):
-    situations.some_payments_fail(shop)
-    shop.bed.rows("update relet.figure set ran_at = null, succeeded_at = null, failing_since = null")
-    shop.bed.rows("update relet.session set timeouts = null")
-    shop.advance(HOUR)
-    assert shop.problems()[0].alert == "warning"
-
-
-def test_older_process_takes_a_channel_only_when_no_newer_one_serves_it(shop: BusyShop, pager: Receiver):
-    shop.check_alerts(1)
-    assert shop.bed.rows("select next_at from relet.alert_channel") == [(shop.store.now() + 5 * MINUTE,)]
-    shop.advance(MINUTE)
-    assert shop.store.alert_channels()[0].is_due
-    shop.bed.rows("update relet.alert_channel set token = null")
-    assert not shop.store.alert_channels()[0].is_due
-    assert bodies(pager) == []
-
-
 @pytest.mark.slow
 @sqlite_only
 def test_task_with_many_causes_raises_a_limited_number_of_alerts(shop: BusyShop, pager: Receiver):

@@ -358,7 +358,7 @@ class Codec:
         """Decode a stored result according to the function's return type hint. Raises `PayloadError`.
 
         `is_new` says that the value comes from outside, and has not been accepted yet. An integer that a `float` hint
-        would round is then refused. A value that an older version has accepted must stay readable.
+        would round is then refused. A value that is already stored must stay readable.
         """
         if text.startswith(PREFIX):
             require_decrypted(text, "The result")

@@ -3,8 +3,8 @@
 The metadata is the tree from `relet.codec.details`. For an event, it also lists the classes in the value (see
 `relet.codec.by_name.is_typed_event`).
 
-JSON parsers ignore trailing whitespace, so the text means the same to older workers, remote workers and SQL. Older
-workers would reject an extra JSON member, and a column would be needed in every table that stores values.
+JSON parsers ignore trailing whitespace, so the text means the same to remote workers and SQL. They would see an extra
+JSON member, and a column would be needed in every table that stores values.
 A value without such metadata has no trailer.
 
 The trailer is the tree as compressed JSON, with a space for each 0 bit and a tab for each 1 bit, and a final tab.

@@ -14,7 +14,7 @@ class AdvanceOrderKeys(msgspec.Struct):
     """Start the next job of a sequence if the previous job finished without unblocking it.
 
     Jobs that share an order key run one after another, and finishing one normally unblocks the next. That does not
-    happen if the job was finished by an older version of Relet, or in the application's own transaction.
+    happen if the job was finished in the application's own transaction.
     """
 
     name = "sweep order keys"

@@ -189,7 +189,7 @@ class AttemptInfo(Record, frozen=True):
     seconds: float = 0.0
     """The time from when a worker picked up the job to the end of the run, or 0 if the clock was set back meanwhile."""
     wait_seconds: float | None = None
-    """How long the job was ready before a worker picked it up. Null if an older version of Relet ran the attempt."""
+    """How long the job was ready before a worker picked it up. Null if that was not recorded."""
 
     @property
     def took(self) -> timedelta:

@@ -108,7 +108,7 @@ class ManualClock:
 def estimated_boot_id(clock: Clock) -> str:
     """Derive a boot id from the boot time, to the minute. It also changes when the host sleeps or its clock is set.
 
-    It is used if the system has no boot id. On macOS, releases up to 0.8.0 always use it.
+    It is used if the system has no boot id.
     """
     return f"boot-{(clock.now() - clock.steady()) // MINUTE}"
 

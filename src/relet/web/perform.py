@@ -100,8 +100,7 @@ def advance_bulk(pool: RequestPool) -> None:
 def _key_as_text(key: str) -> str:
     """Return an idempotency key as its sender wrote it, for checks and messages.
 
-    Clients send UTF-8, which Starlette has decoded as Latin-1. The store keeps that Latin-1 form, so that a request
-    still matches the key that an older server saved for it.
+    Clients send UTF-8, which Starlette has decoded as Latin-1. The store keeps that Latin-1 form.
     """
     with suppress(UnicodeError):
         return key.encode("latin-1").decode()
@@ -121,9 +120,10 @@ def _run_idempotently(
     if len(text) > KEY_CHARS or not text.isprintable():
         raise invalid(f"The Idempotency-Key is longer than {KEY_CHARS} characters, or not printable. Nothing was done.")
     scope = f"{visitor.via}:{visitor.name}"
-    # Numbers are hashed as floats, so that a request still matches the hash that an older server saved for it.
+    # The hash is a stored format, which a repeated request must match during a deploy. It has numbers as floats, and
+    # leaves out the filter `retrying` if that is not set.
     fields = msgspec.json.encode(params, order="sorted", enc_hook=float)
-    if isinstance(params, JobQuery):  # An older server did not have this filter.
+    if isinstance(params, JobQuery):
         fields = fields.replace(b'"retrying":null,', b"")
     request = sha256(operation.name.encode() + b"\0" + fields).hexdigest()
     row = store.begin_once(scope, key, request, job_id, 0 if operation.repeatable else KEY_LOCK_US)

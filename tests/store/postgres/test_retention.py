@@ -360,25 +360,6 @@ def test_day_with_jobs_in_the_default_partition_gets_neither_partition_and_takes
     assert today not in calendar.partitions() + calendar.partitions("finished")
 
 
-@pytest.mark.parametrize("missing", ["job", "finished"])
-def test_partition_without_a_twin_is_dropped_once_its_jobs_are_deleted(calendar: Calendar, raw: Raw, missing: str):
-    today = calendar.partitions()[1]
-    drop_partitions(raw, f"{missing}_{today}")
-    worker = Worker(calendar.store, lease_us=100 * DAY)
-    put(calendar.store, calendar.new())
-    worker.end(worker.take())
-
-    calendar.advance(WEEK + 2 * DAY)
-    assert calendar.rows("job") == calendar.rows("finished") == 1
-    calendar.advance(DAY)
-    assert calendar.rows("job") == 0
-    while calendar.store.prune(WEEK, WEEK, 10).has_more:
-        pass
-
-    assert today not in calendar.partitions()
-    assert calendar.partitions() == calendar.partitions("finished")
-
-
 def test_day_with_too_many_jobs_to_keep_is_counted_again_only_after_ten_minutes(calendar: Calendar, raw: Raw):
     today = calendar.partitions()[1]
     jobs = put(calendar.store, *[calendar.new(delay_us=50 * DAY) for _ in range(3)])

@@ -72,3 +72,26 @@ def test_flow_fails_if_running_a_child_job_would_deadlock(app: App, t: Harness, 
 
     assert "would wait for this flow" in app.dead.get(job.id).error
     assert waiter.state == "succeeded"
+
+
+def test_stored_deadlock_over_unique_keys_ends_at_the_next_try(app: App, t: Harness, bed: Bed):
+    @app.task(unique="{own}", retry=1)
+    def link(flow: Flow, own: str, other: str | None) -> None:
+        if other is not None:
+            flow.run(link.call(other, None))
+
+    with app.transaction():
+        jobs = [link.enqueue("a", "b"), link.enqueue("b", "c")]
+        holder = link.options(delay="30d").enqueue("c", None)
+    t.run_until_idle()
+    # Let the second flow wait for the first, which the enqueue of its child would refuse.
+    first, third = jobs[0].id, holder.id
+    bed.rows(f"update relet.step set error = replace(error, '{third}', '{first}')")
+    bed.rows("""update relet.job set args = replace(args, '"other":"c"', '"other":"a"')""")
+    assert [job.state for job in jobs] == ["scheduled", "scheduled"]
+
+    t.play("5m")
+
+    (dead,) = app.dead.list()
+    assert "would wait for this flow" in dead.error
+    assert sorted(job.state for job in jobs) == ["dead", "succeeded"]

@@ -290,7 +290,7 @@ _CALL = msgspec.json.Decoder(tuple[list[Any], dict[str, Any], msgspec.Raw])
 def without_empty_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     """Return the headers, except for those of Celery's own that have no value.
 
-    Workers of earlier releases restore nothing, but Celery reads an empty header and a missing one alike.
+    Celery reads an empty header and a missing one alike.
     """
     return {name: value for name, value in headers.items() if value is not None or name not in _EMPTY_HEADERS}
 
@@ -298,8 +298,7 @@ def without_empty_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
 def remove_reprs(headers: dict[str, Any], body: bytes) -> tuple[str, ...]:
     """Remove the headers that only repeat the arguments in this JSON body, and return their kinds.
 
-    Workers of earlier releases restore nothing. Without `argsrepr`, Celery shows nothing or the plain `repr` of the
-    arguments, so only a header that equals that `repr` is left out.
+    Only a header that equals the plain `repr` of the arguments is left out, because the worker can restore that one.
     """
     args, kwargs, _ = _CALL.decode(body)
     removed: list[str] = []

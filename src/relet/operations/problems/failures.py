@@ -237,7 +237,7 @@ def _has_unread_dead(snapshot: Snapshot) -> bool:
 def dead_letters(snapshot: Snapshot) -> Problems:
     """Report the number of unresolved dead letters, as a warning if the oldest is more than a week old.
 
-    This raises an alert only for the dead letters of an earlier release, whose causes have none.
+    This raises an alert only for dead letters without a recorded cause. The others are reported by their cause.
     """
     oldest_at = snapshot.facts.oldest_dead_at
     if oldest_at is not None and (count := sum(queue.dead for queue in snapshot.queues)):

@@ -163,8 +163,8 @@ def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
     known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}
     if group.task in known:
         return (
-            "the workers are behind, cannot write the jobs, or run a version of Relet without the inbox",
-            "look for maintenance errors in the workers' logs, and upgrade old workers",
+            "the workers are behind, or cannot write the jobs",
+            "look for maintenance errors in the workers' logs",
         )
     closest = next((task for task in sorted(known) if task.endswith(f".{group.task}")), None)
     if closest := closest or nearest(group.task, known):

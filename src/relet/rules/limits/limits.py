@@ -389,7 +389,7 @@ PRIORITY_LEVEL_US = 365 * DAY
 """The distance between the positions of two priority levels. It is far longer than any job waits for a limit."""
 
 NORMAL_HEAD_START_US = 600 * SECOND
-"""Gives jobs of normal priority the same positions as in older versions, whose jobs may wait for the same limit."""
+"""The head start of a job of normal priority. It must not change, because stored positions include it."""
 
 KEPT_PLACE_HEAD_START_US = PRIORITY_LEVEL_US // 4
 """The head start that puts a job ahead of the other jobs of its priority."""

@@ -109,7 +109,7 @@ class DurationHistogram(msgspec.Struct, frozen=True):
     total_us: int
     buckets: tuple[int, ...]
     max_us: int = 0
-    """The longest duration. It may be 0 or too small if workers of an older version contributed to the counts."""
+    """The longest duration. It may be 0 or too small for stored counts that lack it."""
 
     @property
     def count(self) -> int:

@@ -93,8 +93,8 @@ def format_search(clauses: Iterable[Clause]) -> str:
 def parse_view(line: str) -> tuple[Clause, ...]:
     """Parse a saved search (a "view") like `parse_search`, but read free text such as `card declined` as one phrase.
 
-    That does not apply if the query contains `AND` or `OR`. Earlier releases treated free text as a phrase, and a
-    search that was saved then must not match more jobs after an upgrade.
+    That does not apply if the query contains `AND` or `OR`. Phrases are the stored form of a view, which would
+    match more jobs if its words were read separately.
     """
     tokens = list(TOKEN.finditer(line))
     filters: list[str] = []

@@ -53,8 +53,7 @@ def without_time_limits(text: str | None, us: int) -> str | None:
     """
     stored = options_of(text)
     options = replace(stored, lifted_us=max(us, stored.lifted_us or 0))
-    # Current workers ignore an expiry or deadline within `lifted_us`, but older versions of Relet would enforce it.
-    # Move such values to the `original_*` fields, which older workers do not read.
+    # An expiry or deadline within `lifted_us` is stored in the `original_*` fields, which workers do not enforce.
     if options.bound(options.expires_us, None) is None:
         expires_us = options.original_expires_us or options.expires_us
         options = replace(options, expires_us=None, original_expires_us=expires_us)

@@ -84,7 +84,7 @@ def serialize_next_runs(jobs: Sequence[Row]) -> SqlScript[set[bytes]]:
     """Make each of these jobs wait for the other jobs with its unique key, so that they run one at a time.
 
     A unique key normally has only one job. But an option such as `rerun=True` keeps a duplicate to run later, and
-    an enqueue with an old snapshot, or by an earlier release, can miss it. This adds the missing dependencies.
+    an enqueue with an old snapshot can miss it. This adds the missing dependencies.
 
     `jobs` lists waiting jobs as (id, task, stored unique key). The caller must have locked them. Returns the ids of the
     jobs that got a new dependency.

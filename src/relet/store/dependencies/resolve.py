@@ -290,7 +290,7 @@ def _apply_notes(key: str, tx: Tx, _selection: Selection) -> bool:
     exists = _for_each_parent(tx, "parent_lock_batch", [batch])
     if not (tx.all("deferred_take", key=key) and exists):
         return True
-    # Count the members instead of the notes, because an older worker may have repaired the batch meanwhile.
+    # Count the members instead of the notes, so that a count that is already correct stays correct.
     ((live, _, _, counted),) = tx.all("repair_count_members", batch_id=batch)
     replaced = counted - live
     tx.all("batch_count", batch_id=batch, done=replaced, succeeded=0, dead=0, cancelled=replaced)
@@ -356,7 +356,7 @@ def _has_uncommitted_duplicate(tx: Tx, job_id: bytes, task: str, key: str) -> bo
     2. A finishes before B is committed, so the key looks free.
     3. A second transaction takes the key for job C. B must now wait for C.
 
-    That takes a producer of 0.6.0 or earlier, which does not lock the key, or a transaction with an old snapshot.
+    That takes a transaction with an old snapshot.
     """
     params = {"task": task, "key": base_key(key)}
     if key == params["key"] or tx.all("unique_holder", **params):
@@ -471,8 +471,8 @@ class OrderKeyMethods(StoreMethods):
     def sweep_lines(self, after: str, limit: int) -> str | None:
         """Unblock the lines that are stuck behind a head that has already finished.
 
-        That can happen if an older version of Relet, or the application's own transaction, finished the head. One call
-        checks up to `limit` order keys after the key `after`. Returns the key to continue from, or None at the end.
+        That can happen if the application's own transaction finished the head. One call checks up to `limit` order keys
+        after the key `after`. Returns the key to continue from, or None at the end.
         """
         with self._db.read() as tx:
             page = tx.all("order_heads", after=after, limit=limit)

@@ -31,7 +31,7 @@ def may_have_begun(tx: Tx, job_id: bytes, task: str, flow: FlowRow | None, last_
     round_epoch = flow.round_epoch if flow else 0
     in_doubt = set(range(round_epoch + 1, last_epoch + 1))
     for epoch, version, outcome, offers in tx.all("version_of_runs", job_id=job_id, epoch=round_epoch):
-        if version is None:  # The run has not ended, or an earlier release has ended it.
+        if version is None:  # The run has not ended, or its version was not recorded.
             version = 0 if outcome in _RAISED else version_offered(task, decode_needs(offers))
         if version == 0 or version > own_version:
             in_doubt.discard(epoch)

@@ -32,7 +32,7 @@ def count_fields(keys: Sequence[str], keep_us: int) -> SqlScript[list[int]]:
     """Return the number of fields of each key, at a cost that does not grow with it. Expired fields may be included.
 
     This works only for the keys of Celery's chords, which have an index for it. Fields are added to a counter here, and
-    not when they are written, because workers of earlier releases write them too. The counter expires after `keep_us`.
+    not when they are written. The counter expires after `keep_us`.
     """
     counters = [{"key": key, "counter": counter_key(key)} for key in keys]
     rows = yield SqlStep("adapter_value_count", counters, fetch=True)

@@ -152,7 +152,7 @@ def _ids_with_successor(tx: Tx, external_ids: set[str], deleted: set[bytes]) -> 
 def _erase_corrections(tx: Tx, job_ids: Sequence[bytes]) -> None:
     keys = [_corrections_key(job_id) for job_id in job_ids]
     links = tx.each("adapter_fields", [{"key": key, "limit": _NO_LIMIT} for key in keys])
-    # The entries of earlier releases have no link.
+    # A stored entry may have no link.
     about = tx.each("audit_corrections_of", [{"subject": id_text(job_id)} for job_id in job_ids])
     audit_ids = sorted({bytes.fromhex(field) for (field,) in links} | {audit_id for (audit_id,) in about})
     if not audit_ids:

@@ -5,7 +5,7 @@ an operator's pause. The copy shows that the operator's pause still exists: a re
 pause, and it applies again if the budget is lifted. A pause without an end is never replaced, so it needs no copy.
 
 The copies are rows of `gate`, under names that are reserved for Relet. No job waits at such a row, and maintenance deletes
-it after its end like any unused key. Workers of older versions do the same, so the copies need no table of their own.
+it after its end like any unused key.
 """
 
 from __future__ import annotations

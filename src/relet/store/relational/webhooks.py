@@ -17,7 +17,7 @@ import msgspec
 
 from relet.errors import Refused
 from relet.formats.textsafe import storable, storable_text
-from relet.job.job import NewJob, Options, options_of
+from relet.job.job import NewJob, Options
 from relet.rules.webhooks.webhook import (
     ALL,
     GIVE_UP_US,
@@ -267,7 +267,7 @@ def _deliveries_from_outbox(
     tx: Tx, taken: Sequence[Row], ids: Callable[[int], list[bytes]]
 ) -> tuple[int, list[NewJob]]:
     """Create a message and its job for each event that was taken. Return the number of events and the new jobs."""
-    rows = [row for outbox_row in taken if (row := _delivery_params(tx, outbox_row))]
+    rows = [row for outbox_row in taken if (row := _delivery_params(outbox_row))]
     deliveries = [{**row, "id": job_id} for row, job_id in zip(rows, ids(len(rows)), strict=True)]
     return len(taken), _enqueue_deliveries(tx, deliveries)
 
@@ -370,24 +370,19 @@ def _webhook_row(row: Row) -> WebhookRow:
     return WebhookRow(Webhook(name, url, *listed, format=form), _SECRETS.decode(secrets), bool(active), *rest)
 
 
-def _delivery_params(tx: Tx, row: Row) -> dict[str, Any] | None:
+def _delivery_params(row: Row) -> dict[str, Any] | None:
     """Return the SQL parameters that create a webhook message from an event, which is a row of the table `outbox`.
 
-    The message goes either to a registered webhook or to the URL in a job's `notify` option. Returns None if that
-    URL is unknown, because an older version of Relet recorded the event and the job has been deleted.
+    The message goes either to a registered webhook or to the URL in a job's `notify` option. Returns None if the
+    event names neither.
     """
     _, webhook, event, job_id, epoch, at, details = row
     url = ""
     if not webhook:
-        url = recorded_notify_url(details) or _notify_url(tx, job_id)
+        url = recorded_notify_url(details)
         details = None  # The URL must not appear in the body of the message.
     event_params = {"job_id": job_id, "epoch": epoch, "at": at, "details": details}
     return {"webhook": webhook, "url": url, "event": event, **event_params} if webhook or url else None
-
-
-def _notify_url(tx: Tx, job_id: bytes) -> str:
-    rows = tx.each("job_options", [{"job_id": job_id}])
-    return (options_of(rows[0][1]).notify or "") if rows else ""
 
 
 def _enqueue_deliveries(tx: Tx, rows: Sequence[dict[str, Any]]) -> list[NewJob]:

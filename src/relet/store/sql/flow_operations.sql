@@ -56,7 +56,7 @@ from (select s.epoch from relet.scheduled s where s.job_id = :job_id
 select s.name, s.key, s.generation from relet.step s where s.job_id = :job_id and s.round = 0 - :round;
 
 -- name: wait_start_after_reset
--- Make a new wait hear only the events since the record named `:reset_name` was reset. Older emitters read `said_at`.
+-- Make a new wait hear only the events since the record named `:reset_name` was reset.
 update relet.step set event_position = p.position, said_at = p.started_at
 from (select s.event_position as position, s.started_at from relet.step s
       where s.job_id = :job_id and s.round = 0 - :round and s.name = :reset_name and s.key = :key) p

@@ -14,8 +14,7 @@ where f.job_id = :job_id and j.id = :job_id
 update relet.waiting set flags = flags | :flags where job_id = :job_id returning job_id;
 
 -- name: undo_take_key
--- Store the flow's unique key under the task name of its undo job. Another undo job can hold it only if an older worker
--- has started this flow without waiting for that job.
+-- Store the flow's unique key under the task name of its undo job. If another undo job holds it, that one keeps it.
 insert into relet.unique_key (scope, key, job_id) values (:task, :key, :job_id) on conflict do nothing;
 
 -- name: undo_with_key
