@@ -58,10 +58,6 @@ def declare(app: App, step: str = "pay") -> App:
     def flaky(flow: Flow) -> None:
         flow.step(lambda: 1 / 0, name="divide", retry=Retry(max=2, backoff=lambda _: 3600))
 
-    @app.task(name="blocked")
-    def blocked(flow: Flow) -> None:
-        flow.run(pay.options(unique="taken").call())
-
     return app
 
 
@@ -394,21 +390,11 @@ def test_check_counts_versions_and_refuses_rollback(app, cli, monkeypatch):
 
 
 @pytest.mark.slow
-def test_doctor_reports_stuck_flows(app, cli):
-    """One waits for itself, and one needs a task that no worker knows."""
+def test_doctor_reports_a_flow_that_needs_an_unknown_task(app, cli):
     started(app)
     del app.tasks["refund"]
     with app.worker():
         until(lambda: "no live worker knows the task refund" in cli("doctor", status=None), pause=0.2)
-
-    # No worker may run from here on, because it would try the key again and overwrite the changed error.
-    # Relet refuses such a wait now, but an earlier release may have stored one.
-    prefix = "relet." if app.url.startswith("postgres") else "relet_"
-    holder = app.tasks["pay"].options(unique="taken", delay="1d").enqueue()
-    job = started(app, "blocked")
-    with app.transaction() as db:
-        db.execute(f"update {prefix}step set error = replace(error, '{holder.id}', '{job.id}')")
-    assert f"{job.id} waits for {job.id}" in cli("doctor", "--json", status=6)
 
 
 def test_a_flow_that_waits_for_an_event_without_a_timeout_shows_no_next_run_time(app, site, cli):

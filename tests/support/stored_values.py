@@ -1,9 +1,7 @@
 """Values that releases have written to stores. They are spelled out here, so that a test fails if Relet changes one."""
 
 CURRENT_FLOWS = "relet_flows=2"
-"""The requirement that keeps older versions from running flows and chains that they would misread."""
-EVENT_CURSORS = "relet_flows=3"
-"""The requirement of a flow whose events the workers of 0.2.0 would skip or repeat."""
+"""A requirement that stored flows and chains may have, and that every worker meets."""
 MAILBOX_PREFIX = "$each:"
 """Begins the name of a step in which `flow.each` waits for an event."""
 REFUSED = "the store could not be written to"

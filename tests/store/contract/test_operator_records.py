@@ -183,21 +183,6 @@ def test_manually_resolved_dead_letter_stays_resolved_when_its_error_is_unmuted(
     assert [job_id for job_id, *_ in store.insights.failures()] == [muted]
 
 
-def test_dead_letters_in_the_old_storage_format_are_grouped_correctly(store: Store, bed: Bed):
-    put_new(store, "resize", queue="images")
-    cause = cause_key("t", "broken")
-    dead_job(store)
-    store.mute(cause, "ann", "")
-    dead_job(store)
-    bed.rows("update relet.dead set task = null, queue = null")
-
-    store.track_causes()
-
-    assert list(store.insights.cause_histories([cause])) == [cause]
-    assert {row.name: row.dead for row in store.insights.queues()} == {"default": 1, "images": 0}
-    assert store.resolve_muted(0) == 1
-
-
 def test_deleting_a_saved_view_keeps_the_other_views(store: Store):
     for name in ("dead", "ready"):
         store.save_view(name, f"state={name}", "ann")

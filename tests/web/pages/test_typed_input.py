@@ -116,7 +116,7 @@ def test_bulk_action_does_not_touch_jobs_that_the_search_excludes(open_site: Tes
     assert [str(job.id) for job in app.jobs.list(state="ready")] == [spared]
     with app._shared_store.use() as store:
         stored = json.loads(store.insights.bulk_actions(1)[0].request)
-    assert ("search" in stored["query"], stored["keys"]) == (False, ["search:-acme"]), "older workers skip it"
+    assert (stored["query"]["search"], "keys" in stored) == ("-acme", False)
     for search in (" ", "-state:raedy"):
         with pytest.raises(UsageError):
             app.jobs.cancel(search=search)

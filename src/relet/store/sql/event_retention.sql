@@ -70,7 +70,7 @@ delete from relet.event where id = :id;
 
 -- name: dead_unmarked
 -- Return a page of the dead letters that may be flows and have no records, each with its task.
-select d.job_id, (select j.task from relet.job j where j.id = d.job_id) from relet.dead d
+select d.job_id, d.task from relet.dead d
 where d.job_id > :past and d.plain is null and (select f.job_id from relet.flow f where f.job_id = d.job_id) is null
 order by d.job_id limit :limit;
 

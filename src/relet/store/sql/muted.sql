@@ -14,7 +14,7 @@ select cause, task, line, muted_at, muted_by, notes, jobs, last_at from relet.mu
 -- name: muted_failures
 -- Among the newest unresolved dead letters, return the ones whose task has a muted cause (primary key, backwards).
 select d.job_id, d.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
-from (select job_id, error, failed_at, coalesce(task, (select j.task from relet.job j where j.id = job_id)) as task
+from (select job_id, error, failed_at, task
       from relet.dead where resolved = 0 order by job_id desc limit :cap) d
 where d.failed_at >= :failed_after and exists (select 1 from relet.muted m where m.task = d.task)
 order by d.job_id desc;

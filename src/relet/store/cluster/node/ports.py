@@ -30,7 +30,7 @@ def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> N
                 raise CannotStart(Obstacle.PORTS, f"cannot listen on port {address.port}: {reason}") from None
         if ports := unreachable_ports(member):
             raise CannotStart(Obstacle.PORTS, f"cannot reach port {ports[0]} of {member.host}")
-        # Ask the other node to test this node's ports. Skip the test if its version of Relet is too old for it.
+        # Ask the other node to test this node's ports. Skip the test if it does not answer.
         with suppress(NoAnswer):
             if ports := request_port_check(member, context, own):
                 raise CannotStart(Obstacle.PORTS, f"cannot be reached on port {ports[0]} from {member.host}")
