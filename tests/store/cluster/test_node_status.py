@@ -106,7 +106,8 @@ def test_health_report_explains_that_nodes_are_unreachable_because_their_credent
 
 
 def test_health_report_suggests_a_fix_whenever_the_cluster_has_no_redundancy():
-    states = (LEADS, FOLLOWS, ALONE, replace(FOLLOWS, synced=None), replace(FOLLOWS, obstacle="runs an older version"))
+    obstructed = replace(FOLLOWS, obstacle="has a full disk", next_step="Free some space.")
+    states = (LEADS, FOLLOWS, ALONE, replace(FOLLOWS, synced=None), obstructed)
     for count in range(4):
         for found in product(states, repeat=count):
             report = health(*found)
