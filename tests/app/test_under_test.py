@@ -491,4 +491,4 @@ def test_jobs_are_stored_beside_self_checks_and_locmem_mail(tmp_path: Path) -> N
 
 def test_system_user_called_relet_is_not_taken_for_relet_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOGNAME", "relet")
-    assert App("sqlite:///:memory:").who("").startswith("relet@")
+    assert App("sqlite:///:memory:")._audit_user("").startswith("relet@")

@@ -296,7 +296,7 @@ def test_setting_more_options_on_a_task_keeps_the_options_that_were_set_before(t
         ["end"],
     )
     conn = object()
-    assert works.options(tx=conn).options(queue="slow").tx is conn
+    assert works.options(tx=conn).options(queue="slow")._tx is conn
     plain = works.options(unique=False, fair_by=False)._new_job(bytes(16), (1,), {})
     assert (plain.options.unique, plain.options.fair) == (None, None)
 
