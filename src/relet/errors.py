@@ -58,6 +58,16 @@ class UsageError(ReletError, ValueError):
     """The message for a form, which shows it after its own label for `field`."""
 
 
+class FlowHeld(UsageError):
+    """Relet has stopped a flow before it could repeat, skip or lose work. The message says how to go on.
+
+    The flow becomes a dead letter at once. Its steps are kept, and nothing is undone.
+    """
+
+    is_source_mistake = False
+    """True if the source check has refused the flow before its first step."""
+
+
 class PayloadError(UsageError):
     """Arguments or a result cannot be encoded or decoded. `path` locates the value, such as `order.lines[3]`."""
 
@@ -179,8 +189,8 @@ class StepFailed(ReletError):
     If the flow does not catch StepFailed, the whole flow fails permanently and becomes a dead letter. Relet then
     reverses its finished steps by running their `undo` tasks.
 
-    If the step failed because of a bug, such as a NameError, the attribute `defect` is True. Relet then runs no `undo`
-    tasks, so that you can fix the bug and let the flow continue.
+    The attribute `defect` is True after a bug such as a NameError, after a long outage, and after a direct call that has
+    not raised `Reject`. Relet then runs no `undo` tasks, so that you can fix the cause and let the flow continue.
     """
 
     def __init__(

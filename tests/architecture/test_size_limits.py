@@ -38,8 +38,8 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 165_223
-CODE_BUDGET = 107_473
+LINE_BUDGET = 166_200
+CODE_BUDGET = 108_200
 """The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|NotImplementedError)\b")

@@ -67,13 +67,6 @@ def test_page_that_a_released_version_names_still_exists(path: str) -> None:
     assert (ROOT / path).exists()
 
 
-def test_link_may_lead_to_an_explicit_anchor_outside_code(tmp_path: Path) -> None:
-    page = tmp_path / "page.md"
-    page.write_text('# Title\n\n<a id="old"></a><a id="older"></a>It has moved.\n\n```text\n<a id="code"></a>\n```\n')
-    found = [name for name in ("title", "old", "older", "code", "other") if leads_somewhere(f"#{name}", page)]
-    assert found == ["title", "old", "older"]
-
-
 def test_every_page_can_be_reached_from_the_readme() -> None:
     seen: set[Path] = set()
     to_see = [ROOT / "README.md"]

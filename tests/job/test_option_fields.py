@@ -28,7 +28,7 @@ ON_MERGE = {
         *("unique", "gates", "fair", "admitted", "tags", "headers", "notify", "searchable"),
         *("input", "input_name", "fingerprint", "code_wait", "outbox_at"),
         *("external_id", "external_timeout_us", "related_ids", "reports_end"),
-        *("flow", "discarded", "copied_by", "replaces_cut_run"),
+        *("flow", "may_undo", "lost_answer", "discarded", "copied_by", "replaces_cut_run"),
         *("alone", "shared_timeout", "chunk_size", "memory_needed_bytes"),
     },
     "computed": {"expires_us", "deadline_us", "backdated_us", "merged_reruns", "merged_at"},

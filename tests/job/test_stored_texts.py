@@ -23,7 +23,7 @@ RELEASED = {
     "SENTRY_NOTE": "Handed to Sentry",
     "PROVIDER_ERROR_NOTE": "Provider error: ",
     "BREAKER_OPEN": "breaker {name} is open",
-    "KEY_HELD": " is held by job {holder}",
+    "KEY_HELD": "unique key {key!r} is held by job {holder}",
     "DEPENDENCY_SKIPPED": "skipped: its dependency {parent} {outcome}",
     "DEPENDENCY_IS_DEAD": "is dead",
     "STORE_MOVED_PREFIX": "This store was closed by relet move",

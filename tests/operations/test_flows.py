@@ -325,7 +325,7 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     code.app = declare(App(app.url))
     assert "order: 2 flows" in cli("flows", "check", "-A", "next_release")
     code.app = declare(App(app.url), step="charge")
-    assert "would run although later steps are done: charge" in cli("flows", "check", "-A", "next_release", status=6)
+    assert "would be held: This flow would begin charge" in cli("flows", "check", "-A", "next_release", status=6)
     assert app.flows.show(job.id) == before
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from relet import AsyncFlow, Context, Flow, Reject
+from relet.errors import JobFailed
 from tests.rolling_deploy.releases import Release
 from tests.store.beds import Bed
 from tests.support.flow_check import check_flows
@@ -30,7 +31,9 @@ class Shop:
         self.calls: list[tuple[int, str]] = []
         self.is_down = False
 
-    def deploy(self, function_name: str, body: Callable, task_name: str = "shop.charge", **options) -> None:
+    def deploy(
+        self, function_name: str, body: Callable, task_name: str = "shop.charge", version: int = 1, **options
+    ) -> None:
         """Replace the worker with one whose flow runs `body(flow, charge)`, and then sleeps for a day."""
 
         def charge(ctx: Context, amount: int) -> int:
@@ -54,7 +57,9 @@ class Shop:
         self.release = self._make_release()
         charge.__name__ = function_name
         task = self.release.task(charge, task_name, retry=5, **options)
-        self.order = self.release.task(async_order if asyncio.iscoroutinefunction(body) else order, "shop.order")
+        self.order = self.release.task(
+            async_order if asyncio.iscoroutinefunction(body) else order, "shop.order", version=version
+        )
         self.release.start()
 
     def begin(self) -> None:
@@ -74,6 +79,10 @@ class Shop:
         self.work(DAY)
         self.work(DAY)
         return self.release.app.job(self.job_id).result(0)
+
+    def expect_hold(self) -> None:
+        with pytest.raises(JobFailed, match="FlowHeld"):
+            self.finish()
 
     def forget_naming(self) -> None:
         """Make the saved steps look as if Relet 0.8.0 had written them."""
@@ -158,9 +167,7 @@ def test_check_fails_if_a_step_of_an_earlier_release_cannot_be_told_from_a_named
     shop.deploy("charge_card", lambda flow, charge: flow.step(charge.call(1)), "billing.take_payment")
     (checked,) = check_flows(shop.release.app)
     assert not checked.ok
-    assert (
-        checked.replaced == ("charge (replaced by charge_card)",) if is_open else checked.inserted == ("charge_card",)
-    )
+    assert "would begin charge_card, but has not reached charge" in checked.held
 
 
 def two_calls(method: Callable, *names: str | None) -> Callable:
@@ -194,7 +201,9 @@ def test_inserted_call_does_not_take_the_result_of_another(
     shop.begin()
     if is_from_earlier_release:
         shop.forget_naming()
-    shop.deploy("collect", two_calls(method, *((inserted, saved) if is_inserted_first else (saved, inserted))))
+    shop.deploy(
+        "collect", two_calls(method, *((inserted, saved) if is_inserted_first else (saved, inserted))), version=2
+    )
     shop.finish()
     assert sorted(shop.amounts) == [1, 10]
 
@@ -204,8 +213,8 @@ def test_step_that_a_named_call_has_reached_is_not_taken_again(shop, method):
     shop.deploy("charge", two_calls(method, None))
     shop.begin()
     shop.deploy("charge_card", two_calls(method, "charge", None))
-    shop.finish()
-    assert shop.amounts == [1, 1]
+    shop.expect_hold()
+    assert shop.amounts == [1]
 
 
 @one_engine
@@ -220,7 +229,7 @@ def test_step_that_a_named_call_has_reached_is_not_taken_again(shop, method):
 def test_another_kind_of_call_does_not_take_the_step(shop, new_code):
     shop.deploy("charge", lambda flow, charge: flow.step(charge.call(1)))
     shop.begin()
-    shop.deploy("charge_card", new_code)
+    shop.deploy("charge_card", new_code, version=2)
     shop.finish()
     assert shop.amounts == [1, 2]
 
@@ -230,8 +239,8 @@ def test_step_of_another_task_is_not_taken(shop):
     shop.deploy("charge", two_calls(METHODS["step"], None))
     shop.begin()
     shop.deploy("charge_card", two_calls(METHODS["step"], None), "billing.charge")
-    shop.finish()
-    assert shop.amounts == [1, 1]
+    shop.expect_hold()
+    assert shop.amounts == [1]
 
 
 @one_engine
@@ -240,8 +249,8 @@ def test_neither_of_two_candidates_is_taken(shop):
     shop.begin()
     shop.bed.rows("update relet.step set naming = 2 where name = 'pay'")
     shop.deploy("collect", two_calls(METHODS["step"], None))
-    shop.finish()
-    assert shop.amounts == [1, 10, 1]
+    shop.expect_hold()
+    assert shop.amounts == [1, 10]
 
 
 @one_engine

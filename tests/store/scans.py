@@ -81,6 +81,7 @@ DELIBERATE_SCANS = {
         "schedule_rows": "schedule",
         "schedules_unlike_code": "schedule",
         "stuck_dead_parent": "batch dead waiting",
+        "stuck_early_event": "step",
         "stuck_event_wait": "step",
         "stuck_explained_pause": "gate waiting",
         "stuck_failed_undo": "dead flow",
@@ -110,7 +111,6 @@ DELIBERATE_SCANS = {
         "repair_count_members": "ready scheduled waiting",
         "repair_find_stuck": "edge",
         "retries_ahead": "scheduled",
-        "step_overlooked": "step",
     },
     "Only PostgreSQL's plan has the scan, and only SQLite runs the statement.": {
         "promote_clear": "ready scheduled waiting"

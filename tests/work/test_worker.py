@@ -13,7 +13,7 @@ from relet.errors import DefinitionError, Refused, SchemaMismatch, UsageError
 from relet.job.job import Counters, NewJob
 from relet.job.outcome import Ended
 from relet.testing.manual_worker import ManualWorker
-from relet.work.runs.run import RunStop
+from relet.work.runs.context_backend import RunStop
 from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks

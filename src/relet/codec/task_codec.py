@@ -124,6 +124,7 @@ class Codec:
         self._decoder = msgspec.json.Decoder(self._record, dec_hook=decode_hook)
         self._adapted = adapted_fields(self._record) if self._has_models else {}
         self._plan = CallPlan.of(signature)
+        self.result_hint = result
         self._result = _required_checks(task, "its result", result)
         self._result_checks_left = UNHINTED_RESULT_CHECKS if self._result.level is CheckLevel.JSON else 0
         self._result_dump_modes = _dump_mode_count((self._result,))

@@ -88,7 +88,7 @@ class Positions:
                 if row.state is not StepState.FAILED or (row.name == name and _has_fallback(inputs)):
                     break
                 # Another model took over after this failure, and today's agent may have none left to switch to.
-                _journal(flow).unreached.remove((row.name, row.key))
+                _journal(flow).replay.reach(row)
                 self._next_number(flow, (row.name, position))
             name = next((row.name for row in self._unreached(flow, kind, position)), name)
         return name, f"{position}/{self._next_number(flow, (name, position))}"
@@ -106,7 +106,7 @@ class Positions:
             for row in journal.rows.values():
                 by_position[row.key.rpartition("/")[0]].append(row)
         rows = by_position.get(position, ())
-        return [row for row in rows if row.name.startswith(kind) and (row.name, row.key) in journal.unreached]
+        return [row for row in rows if row.name.startswith(kind) and (row.name, row.key) in journal.replay.unreached]
 
 
 def without_round(flow: AsyncFlow, text: str) -> str:

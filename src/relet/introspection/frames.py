@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from inspect import CO_GENERATOR
-from itertools import dropwhile
+from itertools import dropwhile, islice
 from traceback import walk_stack, walk_tb
-from types import FrameType, FunctionType, TracebackType
+from types import CodeType, FrameType, FunctionType, TracebackType
 
 MAIN_MODULES = ("__main__", "__mp_main__")
 """The names of the main module, in its own process and in a child that runs it again."""
@@ -90,3 +91,24 @@ def importing_modules() -> list[str]:
     """Return the modules whose top level is running in this thread, innermost first. The main module is left out."""
     names = [module_of(frame) for frame in stack_from(sys._getframe(1)) if frame.f_code.co_name == "<module>"]
     return [name for name in names if name in sys.modules and name not in MAIN_MODULES]
+
+
+def calling_frames() -> Iterator[FrameType]:
+    """Yield the frames of the callers. In a greenlet, as under SQLAlchemy's asyncio API, those of its parents follow."""
+    yield from stack_from(sys._getframe(1))
+    greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
+    while (greenlet := greenlet and greenlet.parent) is not None:
+        if greenlet.gr_frame is not None:
+            yield from stack_from(greenlet.gr_frame)
+
+
+def current_lines(frame: FrameType) -> tuple[str, int, int, int]:
+    """Return a frame's file, the first line of its function, and the first and last line of the running expression."""
+    code = frame.f_code
+    return code.co_filename, code.co_firstlineno, *_lines_at(code, frame.f_lasti)
+
+
+@lru_cache(4096)
+def _lines_at(code: CodeType, offset: int) -> tuple[int, int]:
+    first, last, *_ = next(islice(code.co_positions(), max(offset, 0) // 2, None))
+    return first or 0, last or 0

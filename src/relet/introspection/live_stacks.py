@@ -10,6 +10,9 @@ from traceback import FrameSummary, StackSummary, walk_stack
 from types import FrameType
 from typing import Any
 
+from relet.runtime.clock import MS, pause
+
+_SUSPENSION_POLLS = 1_000
 _MAX_AWAITS = 1_000
 """Tasks that await each other in a circle would otherwise give an endless stack."""
 
@@ -25,6 +28,15 @@ def frames_of_task(task: asyncio.Task[Any] | None, loop_thread: int | None) -> l
     if task is None or getattr(task.get_coro(), "cr_running", False):
         return frames_of_thread(loop_thread)
     return _summarize((frame, frame.f_lineno) for frame in islice(_awaiting_frames(task), _MAX_AWAITS))
+
+
+def frames_once_suspended(task: Any) -> Iterator[FrameType]:
+    """Yield the chain of awaits of a task in another thread. A task that has just handed work over is still running."""
+    for _ in range(_SUSPENSION_POLLS):
+        if not getattr(task.get_coro(), "cr_running", False):
+            break
+        pause(MS)
+    return islice(_awaiting_frames(task), _MAX_AWAITS)
 
 
 def _summarize(frames: Iterator[tuple[FrameType, int]]) -> list[FrameSummary]:

@@ -48,6 +48,24 @@ _TEMPORARY_STATUSES = frozenset({408, 421, 425, 429, 450, 452, 502, 503, 504, 52
 _ERRNOS = frozenset({errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT})
 _OUTAGE_CLASS_NAME = re.compile(r"Connect|Disconnect|Timeout|Unavailable|RateLimit|TooManyRequests|^gaierror$")
 """Matches the class names that client libraries commonly use for connection, timeout and rate limit errors."""
+_LOST_ANSWERS = frozenset(
+    {
+        *("ConnectionResetError", "ConnectionAbortedError", "BrokenPipeError"),
+        *("IncompleteRead", "IncompleteReadError", "SMTPServerDisconnected"),  # The standard library
+        *("ReadTimeout", "ReadTimeoutError", "ChunkedEncodingError", "ConnectionClosedError"),  # requests, botocore
+        *("ReadError", "WriteError", "WriteTimeout", "RemoteProtocolError"),  # httpx
+        *("ServerDisconnectedError", "SocketTimeoutError", "ClientPayloadError"),  # aiohttp
+        "DeadlineExceeded",  # Google's clients
+    }
+)
+"""The classes of errors after which a request may have had its effect. The built-in `TimeoutError` counts too."""
+_NEVER_CONNECTED = frozenset(
+    {
+        *("URLError", "ConnectError", "ConnectTimeout", "ConnectTimeoutError", "PoolTimeout", "NewConnectionError"),
+        *("ClientConnectorError", "ConnectionTimeoutError", "ConnectionTimeout"),
+    }
+)
+"""The classes of errors that show that nothing was sent, whatever their cause is."""
 _DATABASE_IS_BUSY = 5
 """SQLite's error code SQLITE_BUSY, which indicates a temporary failure.
 
@@ -179,6 +197,24 @@ def is_outage(error: BaseException) -> bool:
         return all(any(_indicates_outage(each) for each in _cause_chain(leaf)) for leaf in leaf_errors(error))
     except Exception:  # noqa: BLE001  attributes of a third-party exception may raise anything
         return False
+
+
+def is_lost_answer(error: BaseException) -> bool:
+    """Return whether the error, or any member of a group, shows that a request was sent and got no answer."""
+    return any(map(_has_lost_answer, leaf_errors(error)))
+
+
+def _has_lost_answer(error: BaseException | None) -> bool:
+    for _ in range(_MAX_DEPTH):
+        if error is None:
+            break
+        names = {kind.__name__ for kind in type(error).__mro__}
+        if names & _NEVER_CONNECTED:
+            return False
+        if names & _LOST_ANSWERS or isinstance(error, TimeoutError):
+            return True
+        error = error.__cause__ or error.__context__  # Many clients wrap an error without `from`.
+    return False
 
 
 def is_read_only(error: BaseException) -> bool:

@@ -43,10 +43,8 @@ PROVIDER_ERROR_NOTE = "Provider error: "
 """Precedes the details from which a model provider's error is rebuilt when an agent resumes."""
 
 BREAKER_OPEN = "breaker {name} is open"
-BREAKER_OPEN_PATTERN = re.compile(BREAKER_OPEN.format(name="(.+?)") + "(?::|$)")
-KEY_HELD = " is held by job {holder}"
-"""The end of the reason why a flow waits to enqueue a child job with a unique key."""
-KEY_HELD_PATTERN = re.compile(KEY_HELD.format(holder="([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})") + "$")
+KEY_HELD = "unique key {key!r} is held by job {holder}"
+"""Relet 0.9.0 reads the breaker's name and the holder's id from these two errors of a step."""
 DEPENDENCY_SKIPPED = "skipped: its dependency {parent} {outcome}"
 DEPENDENCY_IS_DEAD = "is dead"
 DEAD_DEPENDENCY_PATTERN = re.compile(

@@ -13,7 +13,7 @@ from relet.job.job import options_of
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
-from relet.job.steps import StepRow, StepState, awaited_breaker
+from relet.job.steps import StepRow, StepState
 from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
@@ -36,7 +36,7 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     # On the command line, do not look up the task's retry limit, because that would import the user's code.
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)
     if task is not None and not task._spec.is_adapted and situation.max_attempts is None:
-        situation = replace(situation, max_attempts=task._spec.retry.max, outage_attempts=task._spec.retry.outage)
+        situation = replace(situation, max_attempts=int(task._spec.retry.max), outage_attempts=task._spec.retry.outage)
     advice = WorkerAdvice(call.store.insights, call.loaded_tasks)
     situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
     if row.state is State.DEAD:
@@ -116,7 +116,7 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
     if not is_waiting:
         return explain(job)
     closed = closed_breakers(insights, rows)
-    rows = [_after_breaker_closed(row, job) if awaited_breaker(row) in closed else row for row in rows]
+    rows = [_after_breaker_closed(row, job) if row.awaited_breaker in closed else row for row in rows]
     return explain(replace(job, flow_waits=tuple(explain_waits(job.id, rows))))
 
 
@@ -130,4 +130,4 @@ def _blame_step(job: JobSituation, step: StepRow) -> JobSituation:
 
 def _after_breaker_closed(row: StepRow, job: JobSituation) -> StepRow:
     """Correct the due time and the error of a step whose circuit breaker has closed. It runs when its flow resumes."""
-    return replace(row, due_at=job.run_at, error=f"breaker {awaited_breaker(row)} has closed")
+    return replace(row, due_at=job.run_at, error=f"breaker {row.awaited_breaker} has closed")

@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Literal, NamedTuple, get_args
 
-from relet.errors import UsageError
+from relet.errors import FlowHeld, UsageError
 from relet.formats.redact import redact
 from relet.formats.textsafe import stack_of
 from relet.introspection.frames import traceback_lines
@@ -62,7 +62,10 @@ class TaskErrors:
         """Report the noted exceptions or raise the first, unless a job is still running."""
         if self._depth:
             return
-        first = self._pending.pop(0) if self._pending and self._mode == "raise" else None
+        # A flow that the source check refuses would never run in production, whatever the test expects of it.
+        first = next((each for each in self._pending if self._mode == "raise" or _is_source_mistake(each.error)), None)
+        if first is not None:
+            self._pending.remove(first)
         self.report()
         if first is not None:
             raise first.error
@@ -79,3 +82,7 @@ class TaskErrors:
                 get_logger("relet.testing").warning("%s failed in a test", subject, exc_info=error)
             if (plugin := sys.modules.get("relet.contrib.pytest_plugin")) and plugin.SESSIONS:
                 plugin.TASK_ERRORS.append((cause, redact(f"{subject} failed:\n{stack_of(error)}")))
+
+
+def _is_source_mistake(error: BaseException) -> bool:
+    return isinstance(error, FlowHeld) and error.is_source_mistake

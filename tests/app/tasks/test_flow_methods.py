@@ -15,12 +15,12 @@ def t() -> Iterator[Harness]:
         yield harness
 
 
-def test_idempotency_key_of_a_flow_changes_when_it_restarts_but_not_when_it_sleeps(t: Harness) -> None:
+def test_round_id_of_a_flow_changes_when_it_restarts_but_not_when_it_sleeps(t: Harness) -> None:
     keys = []
 
     @t.app.task
     def bill(flow: Flow, month: int) -> None:
-        keys.append(flow.idempotency_key)
+        keys.append(flow.round_id)
         flow.sleep("1h")
         if month < 3:
             flow.again(month + 1)
@@ -53,13 +53,13 @@ def test_two_loops_in_one_flow_keep_separate_step_results(t: Harness) -> None:
     assert job.result(0) == ["HELLO", "BYE"]
 
 
-@pytest.mark.parametrize(("share_events", "received"), [(True, True), (False, None)])
+@pytest.mark.parametrize(("share_events", "received"), [(True, True), (False, False)])
 def test_async_flow_can_choose_to_pass_earlier_events_to_its_child_flow(
-    t: Harness, share_events: bool, received: bool | None
+    t: Harness, share_events: bool, received: bool
 ) -> None:
     @t.app.task
     def child(flow: Flow) -> bool | None:
-        return flow.wait_for("approved", bool, timeout="1h")
+        return flow.wait_for("approved", bool)
 
     @t.app.task
     async def parent(flow: AsyncFlow) -> bool | None:
@@ -69,6 +69,8 @@ def test_async_flow_can_choose_to_pass_earlier_events_to_its_child_flow(
     job = parent.enqueue()
     t.app.emit("approved", True)
     t.run_until_idle(skip_ahead=True)
+    t.app.emit("approved", False)
+    t.run_until_idle()
     assert job.result(0) is received
 
 

@@ -236,14 +236,14 @@ def test_warning_about_a_flows_code_stands_beside_its_outcome(t: Harness, read: 
         for _ in range(earlier_lines):
             flow.log("working")
         flow.log("the task's own warning", level="warning", detail=1)
-        for attempt in range(2):
-            flow.wait_for("password=hunter2", key=attempt)
+        flow.wait_for("password=hunter2", int)
 
     job = review.enqueue()
-    t.app.emit("password=hunter2")
-    t.run_until_idle()
+    for value in ("no number", 7):
+        t.app.emit("password=hunter2", value)
+        t.run_until_idle()
     head = read(f"/jobs/{job.id}").partition('data-live="facts"')[2].partition("</section>")[0]
     assert "succeeded" in head.lower()
-    assert (head.count("Warning."), head.count("One event")) == (1, 1)
+    assert (head.count("Warning."), head.count("waits for another event")) == (1, 1)
     assert "own warning" not in head
     assert "hunter2" not in head

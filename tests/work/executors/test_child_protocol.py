@@ -18,6 +18,7 @@ def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded()
         "call:b",
         True,
         True,
+        True,
         False,
         True,
         True,

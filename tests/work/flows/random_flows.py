@@ -134,7 +134,7 @@ class Interpreter:
     def is_leaving(self) -> bool:
         """Whether the run is over, and the flow's tasks are only being cancelled to free the worker."""
         methods: Any = self.flow._methods  # pyright: ignore[reportPrivateUsage]  a flow's code has no need to know this
-        return methods.waiter.unwinding
+        return methods.waiter._order.is_closed
 
     async def attempt(self, node: Node) -> str:
         with suppress(*FAILURES):

@@ -86,7 +86,8 @@ def test_check_fails_for_code_that_gives_up_before_saved_steps(
 
     app.jobs.snooze(job.id)
     t.run_until_idle()
-    assert shop.refunds == [7]
+    assert (job.state, shop.refunds) == ("dead", [])
+    assert "FlowHeld: This flow would give up" in app.dead.get(job.id).error
 
 
 @one_engine

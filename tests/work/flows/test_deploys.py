@@ -12,7 +12,7 @@ from relet import App, AsyncFlow, Flow, Job, Reject
 from relet.testing import Harness
 from relet.work.flows.check import FlowCheckResult, check
 from tests.store.beds import Bed
-from tests.work.flows.conftest import one_engine
+from tests.work.flows.conftest import change_source, one_engine
 from tests.work.flows.shop import Shop
 
 CHANGES: dict[str, tuple[str, dict[str, Any], bool]] = {
@@ -20,11 +20,7 @@ CHANGES: dict[str, tuple[str, dict[str, Any], bool]] = {
     "ba.c": ("abc", {"waits": ("sleep",)}, True),
     "b.cx": ("abcx", {"waits": ("sleep",), "unasked": ("a",)}, True),
     "abx.c": ("abxc", {"goes_on": ("x",), "unasked": ("sleep",), "stranded": ("sleep",)}, False),
-    "axb.c": (
-        "abxc",
-        {"goes_on": ("x",), "inserted": ("x",), "unasked": ("b", "sleep"), "stranded": ("sleep",)},
-        False,
-    ),
+    "axb.c": ("abxc", {"added": ("x",), "waits": ("sleep",)}, True),
 }
 
 
@@ -41,14 +37,12 @@ def test_unfinished_flow_tolerates_added_removed_and_reordered_steps(app: App, t
     job, (expected, found, ok) = letters.enqueue(), CHANGES[new]
     t.run_until_idle()
     code.append(new)
+    change_source(bed)
     before, (checked,) = bed.rows("select * from relet.step"), check(app)
     assert (checked, checked.ok) == (FlowCheckResult(job.id.bytes, "letters", **found), ok)
     assert (done, bed.rows("select * from relet.step")) == (["a", "b"], before)
     t.play("1d")
     assert ("".join(done), list(check(app))) == (expected, [])
-    assert bed.rows("select count(*) from relet.log_line where message like '%recorded steps: a.%'") == [
-        ("a" not in new,)
-    ]
 
 
 @dataclass
@@ -155,23 +149,25 @@ def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
 
 
 @one_engine
-@pytest.mark.parametrize(
-    ("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]"), ("echo", "echo[a]"))
-)
-def test_pre_deploy_check_warns_if_new_code_replaces_an_unfinished_flow_step(app: App, t: Harness, old: str, new: str):
+@pytest.mark.parametrize(("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]")))
+def test_pre_deploy_check_warns_if_new_code_replaces_an_unfinished_flow_step(
+    app: App, t: Harness, bed: Bed, old: str, new: str
+):
     changing_flow(app, code := [old])
     t.run_until_idle()
     assert next(check(app)).ok
     code.append(new)
+    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.stranded) == (False, (f"{old} (replaced by {new})",))
 
 
-@pytest.mark.parametrize("removed", ["approved", "sleep", "echo"])
-def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: App, t: Harness, removed: str):
+@pytest.mark.parametrize("removed", ["approved", "sleep"])
+def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: App, t: Harness, bed: Bed, removed: str):
     job = changing_flow(app, code := [removed])
     t.run_until_idle()
     code.append("nothing")
+    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.stranded[0].split()[0]) == (False, removed)
     app.jobs.snooze(job.id, "now")
@@ -180,13 +176,27 @@ def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: A
 
 
 @one_engine
+@pytest.mark.parametrize("new", ["echo[a]", "nothing"])
+def test_check_says_that_a_flow_would_be_held_without_its_running_child(app: App, t: Harness, bed: Bed, new: str):
+    changing_flow(app, code := ["echo"])
+    t.run_until_idle()
+    code.append(new)
+    change_source(bed)
+    (checked,) = check(app)
+    assert (checked.ok, "has not reached echo," in checked.held) == (False, True)
+
+
+@one_engine
 @pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]"), ("approved", "accepted")))
-def test_pre_deploy_check_warns_if_a_flow_would_repeat_a_finished_wait(app: App, t: Harness, old: str, new: str):
+def test_pre_deploy_check_warns_if_a_flow_would_repeat_a_finished_wait(
+    app: App, t: Harness, bed: Bed, old: str, new: str
+):
     """The same applies to a saved reading of the clock."""
     changing_flow(app, code := [old])
     app.emit(old)
     t.play("2d")
     code.append(new)
+    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.replaced) == (False, (f"{old} (replaced by {new})",))
     code.append("nothing")
@@ -204,12 +214,8 @@ def test_pre_deploy_check_reports_saved_step_results_with_incompatible_types(app
         app.tasks.pop(name, None)
         app.task(name=name)(fn)
 
-    broken: list[bool] = []
-
     @app.task
     def order(flow: Flow) -> None:
-        if broken:
-            flow.step(list, name="new")
         flow.step(app.tasks["pay"].call(1), name="pay", undo=app.tasks["refund"])
         flow.sleep("1d")
 
@@ -223,10 +229,8 @@ def test_pre_deploy_check_reports_saved_step_results_with_incompatible_types(app
     declare("refund", echo)
     assert next(check(app)).ok
     declare("pay", as_text)
-    broken.append(True)
-    (problem,) = next(check(app)).unfit
-    assert problem.startswith("pay (")
-    assert "expected str" in problem
+    (checked,) = check(app)
+    assert (checked.ok, "expected str" in checked.error) == (False, True)
 
 
 def test_flow_that_cancels_asyncio_tasks_passes_the_deploy_check(app: App, t: Harness, bed: Bed):

@@ -48,6 +48,10 @@ def test_flow_receives_exactly_the_events_committed_after_it_was_enqueued(t: Har
                     emitter.emit(name, action[-1], tx=connections[action[-1]])
                 else:
                     connections[action[-1]].commit()
+    t.play("90m")
+    for job, (answer, _) in expected:
+        if answer is None:  # The wait has stayed open, because its event came just before the enqueue.
+            t.app.flows.skip(job.id, job.info().args["name"])
     t.play("3h")
     assert [job.result(0) for job, _ in expected] == [result for _, result in expected]
 

@@ -39,7 +39,8 @@ def test_flow_fails_if_an_asyncio_timeout_cancels_one_of_its_steps(app: App, t: 
 
     async def impatient(flow: AsyncFlow) -> None:
         with suppress(Exception):
-            async with asyncio.timeout(0.01):  # The step never ends, so the timer always fires first.
+            # The step never ends, so the timer always fires first.
+            async with asyncio.timeout(0.01):  # relet: ok
                 await flow.step(hang)
         continued.append(True)
 
@@ -83,17 +84,19 @@ def test_flow_always_fails_when_asyncio_wait_times_out(app: App, t: Harness, fun
 
 @one_engine
 @pytest.mark.parametrize("waits_inside_timeout", [True, False])
-def test_flow_warns_when_it_waits_for_an_event_inside_asyncio_timeout(app: App, t: Harness, waits_inside_timeout: bool):
+def test_flow_is_held_when_it_waits_for_an_event_inside_asyncio_timeout(
+    app: App, t: Harness, waits_inside_timeout: bool
+):
     @app.task
     async def order(flow: AsyncFlow) -> None:
-        async with asyncio.timeout(3600):
+        async with asyncio.timeout(3600):  # relet: ok
             await (flow.wait_for("approved") if waits_inside_timeout else flow.now())
         await flow.sleep("1d")
 
     job = order.enqueue()
     t.run_until_idle()
-    assert job.state == "scheduled"
-    assert sum("That timer will never fire" in message for message in messages(job)) == int(waits_inside_timeout)
+    assert job.state == ("dead" if waits_inside_timeout else "scheduled")
+    assert ("would then never fire" in str(row(app, job).error)) == waits_inside_timeout
 
 
 def test_cancelling_a_parallel_branch_cancels_its_child_job_if_that_has_not_started(app: App, t: Harness):

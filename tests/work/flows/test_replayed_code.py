@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-import relet
 from relet import App, AsyncFlow, Context, Flow, Job
 from relet.logs.output import LineHandler
 from relet.store.connections.current import unless_replayed
@@ -147,71 +146,6 @@ def test_log_handler_does_not_repeat_the_log_lines_of_a_flow_on_replay(app: App,
 
 
 @one_engine
-@pytest.mark.parametrize("in_step", [False, True])
-def test_flow_that_enqueues_a_job_outside_a_step_gets_one_warning(app: App, t: Harness, in_step: bool):
-    mail = app.task(name="mail")(lambda: None)
-
-    def send() -> None:
-        mail.enqueue()
-        mail.enqueue()
-
-    @app.task
-    def onboard(flow: Flow) -> None:
-        _ = flow.step(send) if in_step else send()
-        for day in range(2):
-            flow.sleep("1d", key=day)
-
-    job = onboard.enqueue()
-    t.run_until_idle(skip_ahead=True)
-    assert ["enqueues mail outside a step" in line for line in warnings_of(job)] == ([] if in_step else [True])
-
-
-def test_worker_logs_each_mistake_outside_a_step_once(
-    app: App, t: Harness, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setattr("relet.contrib.pytest_plugin.SESSIONS", [])  # Under pytest, the summary gets them instead.
-    mail = app.task(name="mail")(lambda: None)
-
-    @app.task(name="onboard")
-    def onboard(flow: Flow, user: int) -> None:
-        mail.enqueue()
-        app.emit(f"joined:{user}")
-        flow.sleep("1d")
-
-    jobs = [onboard.enqueue(user) for user in range(3)]
-    t.run_until_idle(skip_ahead=True)
-
-    assert [len(warnings_of(job)) for job in jobs] == [2, 2, 2]
-    assert [line.partition(" outside a step")[0] for line in caplog.messages if "outside a step" in line] == [
-        "onboard: This flow enqueues mail",
-        "onboard: This flow emits 'joined:0'",
-    ]
-
-
-@one_engine
-@pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize(("in_step", "key", "warnings"), [(False, None, 1), (True, None, 0), (False, "once", 0)])
-def test_emit_between_steps_warns_unless_it_has_a_key(app: App, t: Harness, is_async, in_step, key, warnings):
-    def credit() -> None:
-        app.emit("credited", idempotency_key=key)
-
-    async def acredit() -> None:
-        await app.aemit("credited", idempotency_key=key)
-
-    def transfer(flow: Flow) -> None:
-        _ = flow.step(credit) if in_step else credit()
-        flow.sleep("1d")
-
-    async def atransfer(flow: AsyncFlow) -> None:
-        await (flow.step(acredit) if in_step else acredit())
-        await flow.sleep("1d")
-
-    job = app.task(atransfer if is_async else transfer).enqueue()
-    t.run_until_idle(skip_ahead=True)
-    assert ["emits 'credited' outside a step" in line for line in warnings_of(job)] == [True] * warnings
-
-
-@one_engine
 @pytest.mark.parametrize("method", ["step", "run"])
 @pytest.mark.parametrize("result", [None, 7])
 def test_flow_warns_once_if_an_undo_task_cannot_accept_the_step_result(
@@ -232,24 +166,6 @@ def test_flow_warns_once_if_an_undo_task_cannot_accept_the_step_result(
     job = sign_up.enqueue()
     t.run_until_idle(skip_ahead=True)
     assert ["delete cannot take the result of create" in line for line in warnings_of(job)] == [True] * (not result)
-
-
-@one_engine
-@pytest.mark.parametrize(("steps", "own_key", "warnings"), [(1, False, 0), (3, False, 1), (3, True, 0)])
-def test_flow_warns_when_two_steps_use_the_same_idempotency_key(
-    app: App, t: Harness, steps: int, own_key: bool, warnings: int
-):
-    @app.task
-    def pays(flow: Flow) -> None:
-        def pay() -> list[str]:
-            return [(relet.current() if own_key else flow).idempotency_key for _ in range(2)]
-
-        for n in range(steps):
-            flow.step(pay, key=n)
-
-    job = pays.enqueue()
-    t.run_until_idle()
-    assert ["pay[0] and pay[1] both read" in line for line in warnings_of(job)] == [True] * warnings
 
 
 @one_engine

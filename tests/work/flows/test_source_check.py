@@ -23,7 +23,8 @@ from tests.app.test_django import project
 __all__ = ["project"]
 
 SHOP = """
-import asyncio, dataclasses, functools, logging, pathlib, random, secrets, subprocess, time, uuid
+import asyncio, dataclasses, functools, logging, pathlib, random, secrets, sqlite3, subprocess, time, uuid
+from http.client import HTTPConnection
 from datetime import date, datetime
 from random import choice
 import httpx, sqlalchemy.orm
@@ -96,10 +97,11 @@ def assert_findings_match_marks(load: Load, examples: dict[str, str]) -> None:
 
 WRONG = {
     "effects": """
-        charge(n)  # finds direct_call
-        charge.options(delay="1h").enqueue(n)  # finds enqueue
-        charge.options(idempotency_key=uuid.uuid4()).enqueue(n)  # finds enqueue
-        app.emit("paid")  # finds effect
+        charge.run_now(n)  # finds effect
+        charge.options(idempotency_key=uuid.uuid4()).enqueue(n)  # finds changing_value
+        charge(time.time())  # finds changing_value
+        sqlite3.connect("shop.db").execute("insert into orders values (1)")  # finds effect
+        HTTPConnection("localhost").request("POST", "/orders")  # finds effect
         Order.objects.create()  # finds effect
         Order.objects.filter(id=n).update(data={})  # finds effect
         Order.objects.get(id=n).save()  # finds effect
@@ -121,7 +123,7 @@ WRONG = {
     """,
     "comment_on_its_own_line": """
         # relet: ok
-        charge(n)  # finds direct_call
+        send_mail(n)  # finds effect
         flow.sleep("1d")
     """,
     "helpers_with_several_exits": """
@@ -147,7 +149,7 @@ WRONG = {
     "effect_at_the_end_of_a_loop": """
         for item in n:
             flow.sleep("1d", key=item)
-            charge(item)  # finds direct_call
+            send_mail(item)  # finds effect
     """,
     "effect_between_events": """
         for _, message in flow.each("message"):
@@ -224,17 +226,20 @@ WRONG = {
         receipt = flow.step(charge.call())  # finds missing_await
         await flow.step(ship.call(receipt))
     """,
-    "transactions": """
-        with transaction.atomic():  # finds transaction
-            flow.step(charge.call())
-        with Session.begin():  # finds transaction
-            flow.sleep("1d")
+    "blocking": """
+        charge(n)  # finds blocking_call
+        charge.enqueue(n)  # finds blocking_call
+        app.emit("paid")  # finds blocking_call
+        await charge.aenqueue(n)
+        await app.aemit("paid")
+        await flow.sleep("1d")
     """,
     "transaction_as_decorator": """
-        @app.task
-        @transaction.atomic  # finds transaction
-        def order(flow: Flow):
-            flow.step(charge.call())
+        @transaction.atomic
+        def book():
+            Order.objects.create()  # finds effect
+        book()
+        flow.step(charge.call())
     """,
     "timers": """
         async with asyncio.timeout(5):  # finds timer
@@ -248,6 +253,14 @@ WRONG = {
             log.info("charging")
             flow.step(lambda: charge(n), name="pay")
         except (Declined, TimeoutError):  # finds impossible_except
+            pass
+        try:
+            charge(n)
+        except Declined:  # finds impossible_except
+            pass
+        try:
+            flow.wait_for("paid", timeout="1h")
+        except TimeoutError:  # finds timeout_except
             pass
     """,
     "keys": """
@@ -302,7 +315,7 @@ RIGHT = {
     "effects_with_keys": """
         options = charge.options(idempotency_key=f"pay:{n}")
         options.enqueue()
-        app.emit("paid", idempotency_key=flow.idempotency_key)
+        app.emit("paid", idempotency_key=flow.round_id)
         headers = {}
         headers["Idempotency-Key"] = n
         http.post("/pay", headers=headers)
@@ -378,6 +391,10 @@ RIGHT = {
         def order(flow: Flow):
             welcome(flow)
             flow.sleep("1d")
+    """,
+    "clock_as_a_start_time": """
+        ship.options(at=timezone.now()).enqueue(n)
+        flow.sleep("1h")
     """,
     "harmless_clocks": """
         def now():
@@ -472,6 +489,14 @@ RIGHT = {
             walk(depth + 1)
         walk(0)
     """,
+    "calls_that_become_steps": """
+        charge(n)
+        charge.options(delay="1h").enqueue(n)
+        app.enqueue_many([charge.call(n)])
+        app.emit("paid")
+        sqlite3.connect("shop.db").execute("select 1")
+        flow.sleep("1d")
+    """,
     "silenced": """
         def welcome():
             send_mail("Hello")
@@ -539,12 +564,12 @@ def test_check_runs_no_code_of_the_application(load: Load):
             if proxy or not lazy:
                 proxy(), proxy.pay(), lazy.pay(), service.client.post(), Service().client
             flow.step(proxy, key=lazy)
-            charge()
+            send_mail()
             flow.sleep("1d")
         """)
     )
     was_imported = "tabnanny" in sys.modules
-    assert [mistake.rule for mistake in find_mistakes([module.order])] == ["direct_call"]
+    assert [mistake.rule for mistake in find_mistakes([module.order])] == ["effect"]
     assert (module.touched, "tabnanny" in sys.modules) == ([], was_imported)
 
 

@@ -14,7 +14,7 @@ from tests.testing.test_task_errors import PYTEST
 pytestmark = pytest.mark.slow
 
 SHOP = """
-from relet import App, Flow
+import time; from relet import App, Flow
 app = App("sqlite:///jobs.db")
 
 @app.task
@@ -22,14 +22,14 @@ def charge() -> None: ...
 
 @app.task
 def order(flow: Flow) -> None:
-    charge()
     flow.sleep(0)
+    time.sleep(1) if flow.attempt > 1 else None
 
 @app.task
 def refresh_token(flow: Flow) -> None:
     charge.call()
 """
-ORDER = "shop.py:10: in shop.order, charge(…) runs outside a step"
+ORDER = "shop.py:11: in shop.order, time.sleep(…) occupies a worker"
 TOKEN = "shop.py:15: in shop.refresh_token, charge.call(…) only describes a job"
 
 
@@ -50,29 +50,39 @@ def shop(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_worker_logs_each_finding_once_and_runs_the_flows(shop: Path):
-    python(shop, "-c", "from shop import order; order.enqueue(), order.enqueue()")
-    done = relet(shop, "worker", "--burst")
-    log = done.stdout + done.stderr
-    assert (log.count(ORDER), log.count(TOKEN), log.count("# relet: ok")) == (1, 1, 2)
+def test_worker_logs_each_finding_once_and_holds_only_the_flow_with_an_error(shop: Path):
+    python(shop, "-c", "from shop import *; order.enqueue(), order.enqueue(), refresh_token.enqueue()")
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        relet(shop, "worker", "--burst")
+    log = failed.value.stdout + failed.value.stderr
+    at_start = log.partition("is ready")[0]
+    assert (log.count(ORDER), at_start.count(TOKEN), at_start.count("# relet: ok")) == (1, 1, 2)
+    (held,) = json.loads(relet(shop, "jobs", "ls", "--state", "dead", "--json").stdout)["jobs"]
+    assert held["task"] == "shop.refresh_token"
     assert len(json.loads(relet(shop, "jobs", "ls", "--state", "succeeded", "--json").stdout)["jobs"]) == 2
 
 
-def test_flows_check_lists_findings_without_a_flow_under_way_and_succeeds(shop: Path):
-    lines = relet(shop, "flows", "check").stdout.splitlines()
-    assert [ORDER in lines[0], TOKEN in lines[1], "# relet: ok" in lines[2]] == [True] * 3
+def test_flows_check_lists_findings_without_a_flow_under_way_and_fails_for_an_error(shop: Path):
+    with pytest.raises(subprocess.CalledProcessError) as failed:
+        relet(shop, "flows", "check")
+    lines = failed.value.stdout.splitlines()
+    assert [line.split()[0] for line in lines[:2]] == ["warning", "ERROR"]
+    assert [ORDER in lines[0], TOKEN in lines[1], "# relet: ok" in lines[3], failed.value.returncode] == [True] * 3 + [
+        6
+    ]
     result = json.loads(relet(shop, "flows", "check", "--json", "--task", "order").stdout)
     (mistake,) = result["mistakes"]
     assert result["ok"]
-    assert mistake.items() >= {"task": "shop.order", "file": "shop.py", "line": 10, "rule": "direct_call"}.items()
-    as_lines = relet(shop, "flows", "check", "--jsonl")
+    assert mistake.items() >= {"task": "shop.order", "file": "shop.py", "line": 11, "rule": "sleep"}.items()
+    as_lines = relet(shop, "flows", "check", "--jsonl", "--task", "order")
     assert (as_lines.stdout, ORDER in as_lines.stderr) == ("", True)
 
 
-def test_doctor_lists_findings_as_notes(shop: Path):
+def test_doctor_lists_findings(shop: Path):
     findings = json.loads(relet(shop, "doctor", "--json").stdout)["findings"]
-    notes = [finding["found"] for finding in findings if (finding["check"], finding["level"]) == ("flow code", "note")]
-    assert [notes[0].startswith(ORDER), notes[1].startswith(TOKEN), len(notes)] == [True, True, 2]
+    order, token = (finding for finding in findings if finding["check"] == "flow code")
+    assert (order["found"].startswith(ORDER), token["found"].startswith(TOKEN)) == (True, True)
+    assert (order["level"], token["level"]) == ("note", "warning")
 
 
 THEIR_TESTS = """
@@ -88,7 +98,7 @@ def test_worker(caplog, tmp_path):
     app.settings = app.settings.override({"url": f"sqlite:///{tmp_path}/test.db"})
     with app, app.worker():
         order.enqueue().result()
-    assert "outside a step" not in caplog.text
+    assert "occupies a worker" not in caplog.text
 """
 
 

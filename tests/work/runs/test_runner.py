@@ -11,7 +11,8 @@ from relet.clock import ManualClock
 from relet.job.job import Counters, Options, encode_options
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, settle
-from relet.work.runs.run import NullExecutor, Run, RunStop
+from relet.work.runs.context_backend import RunStop
+from relet.work.runs.run import NullExecutor, Run
 from relet.work.runs.runner import Executors, Runner
 from tests.support.units import SECOND
 from tests.work.factories import claim

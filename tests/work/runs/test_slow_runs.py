@@ -17,8 +17,9 @@ from relet.testing import relet_test
 from relet.work.executors.event_loop import LoopExecutor
 from relet.work.executors.thread_pool import ThreadPool
 from relet.work.lock_watch import LockWatch
+from relet.work.runs.context_backend import RunStop
 from relet.work.runs.pace import Pace
-from relet.work.runs.run import NullExecutor, RunStop
+from relet.work.runs.run import NullExecutor
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.slow_runs import SlowRuns
 from tests.support.units import SECOND

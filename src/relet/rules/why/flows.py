@@ -9,7 +9,7 @@ from uuid import UUID
 from relet.errors import NotFound
 from relet.formats.ids import id_text
 from relet.job.state import State
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import EarlyEvent, StepKind, StepRow, StepState
 from relet.rules.why.words import MAX_LISTED, format_time, in_parentheses, listed
 
 
@@ -19,6 +19,8 @@ def waiting_for(row: StepRow) -> str:
     match row.kind:
         case StepKind.SLEEP:
             return f"sleeps until {due}"
+        case StepKind.WAIT if row.early_event == EarlyEvent.HOLDING:
+            return "is kept waiting, because the event came before the enqueue"
         case StepKind.WAIT:
             return f"waits for the event{f' until {due}' if due else ', without a timeout'}"
         case StepKind.RUN:
@@ -49,10 +51,24 @@ def _explain_wait(job_id: UUID, row: StepRow) -> str:
     if row.kind is not StepKind.WAIT:
         subject = "It" if row.kind is StepKind.SLEEP else f"Its step {row.label}"
         return f"{subject} {waiting_for(row)}{in_parentheses(row.error)}. See its steps: relet flows watch {job_id}"
+    if row.early_event == EarlyEvent.HOLDING:
+        return explain_early_event(row)
     until = "without a timeout" if row.due_at is None else f"until {format_time(row.due_at)}"
     refused = f" It rejected a value{in_parentheses(row.error)}." if row.error else ""
-    command = f"relet flows emit {quote(row.event)}{' VALUE' if row.args else ''}"
-    return f"It waits for the event {row.event!r} {until}.{refused} Emit it: {command}"
+    return f"It waits for the event {row.event!r} {until}.{refused} Emit it: {_emit_command(row)}"
+
+
+def explain_early_event(row: StepRow) -> str:
+    """Say why a wait stays open after its timeout, and how to end it."""
+    return (
+        f"The wait for the event {row.event!r} has run out, but stays open, because such an event came before the flow "
+        f"was enqueued. Was it meant for this flow? Emit it again: {_emit_command(row)}. If the flow wants only later "
+        f"events, let the wait time out: relet flows skip {id_text(row.job_id)} {quote(row.label)}"
+    )
+
+
+def _emit_command(row: StepRow) -> str:
+    return f"relet flows emit {quote(row.event)}{' VALUE' if row.args else ''}"
 
 
 def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from relet.job.job import Flag
-from relet.job.steps import Defect
+from relet.job.steps import Defect, EarlyEvent
 
 
 class Resolution:
@@ -49,7 +49,7 @@ class Counted:
     AS_CHUNK: Final = 2
 
 
-_CLASSES = {codes.__name__: codes for codes in (Flag, Defect, Resolution, Pending, Undo, Counted)}
+_CLASSES = {codes.__name__: codes for codes in (Flag, Defect, EarlyEvent, Resolution, Pending, Undo, Counted)}
 _NAME = r"[A-Z]\w+\.[A-Z_]+"
 _UNION = re.compile(rf"{_NAME}(?: \| {_NAME})*")
 

@@ -28,7 +28,6 @@ from collections.abc import Callable, Collection, Iterable
 from math import inf
 
 from relet.job.job import Options, options_of
-from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 from relet.store.dependencies.stored_keys import base_key, key_range
 
@@ -242,8 +241,7 @@ def _earlier_duplicates(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
 
 def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
     """Return the jobs that hold the unique key of a child job that one of these flows wants to enqueue."""
-    reasons = yield from _fetch("waits_refused_children", flows)
-    holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
+    holders = {holder_id for (holder_id,) in (yield from _fetch("waits_refused_children", flows))}
     return {job_id for job_id, *_ in (yield from _fetch("unique_key_of", holders))}
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from relet.errors import Refused
 from relet.formats.ids import id_text
 from relet.formats.textsafe import storable
-from relet.job.steps import FIRST_WINNER, StepKind, StepRow, StepState, awaited_breaker, event_of
+from relet.job.steps import FIRST_WINNER, StepKind, StepRow, StepState, event_of
 from relet.rules.why.flows import find_step
 from relet.store.db.codes import Pending
 from relet.store.db.db_connection import Row, Tx
@@ -77,6 +77,18 @@ def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
         tx.many("wait_start_after", rows)
 
 
+def note_early_events(tx: Tx, records: Sequence[StepRecord]) -> None:
+    """Mark the new waits whose event seems to have come too early.
+
+    This cannot be left to the timeout, because retention may by then have deleted the event, or the flows that show
+    that its name is reused.
+    """
+    if waits := [
+        wait_params_of(record.row) | {"parent_id": record.looks_back_to} for record in records if record.looks_back_to
+    ]:
+        tx.many("wait_note_early_event", waits)
+
+
 def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
     """Pick the earliest event for a flow that waits for any one of several events, and return its row.
 
@@ -140,5 +152,5 @@ def extend_waits(tx: Tx, job_ids: Sequence[bytes], until: int) -> int:
 
 def closed_breakers(insights: Insights, rows: Iterable[StepRow]) -> set[str]:
     """Return the names of the circuit breakers that have postponed any of these steps, and have closed since."""
-    breakers = map(insights.breaker, set(filter(None, map(awaited_breaker, rows))))
+    breakers = map(insights.breaker, {name for row in rows if (name := row.awaited_breaker)})
     return {breaker.name for breaker in breakers if breaker is not None and breaker.status.opened_at is None}

@@ -6,13 +6,14 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
+from uuid import UUID
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from relet.formats.ids import id_text
-from relet.job.job import NewJob, options_of
-from relet.job.steps import StepRow, StepState
+from relet.job.job import NewBatch, NewJob, options_of
+from relet.job.steps import SavedEnqueue, StepRow, StepState
 from relet.runtime.clock import jitter
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import SqlScript, Tx, run_script
@@ -31,10 +32,12 @@ from relet.store.port.values import Enqueued, VerifyResult
 # ── Starting and rerunning ──
 
 
-def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tuple[Recorded, list[Enqueued]]:
-    """Enqueue a job for `flow.start`, and record the job's id in a step of the flow.
+def start_jobs(
+    tx: Tx, session_id: bytes, record: StepRecord, jobs: Sequence[NewJob], batches: Sequence[NewBatch]
+) -> tuple[Recorded, list[Enqueued]]:
+    """Enqueue jobs that the flow does not wait for, and record their ids as the result of a step.
 
-    If the job's unique key is taken, the existing job's id is recorded. Nothing is written unless the worker still owns
+    If a job's unique key is taken, the existing job's id is recorded. Nothing is written unless the worker still owns
     the flow. Returns (outcome of saving the step, outcome of the enqueue).
     """
     (fence,) = write_records(tx, session_id, [replace(record, writing=WriteMode.FENCE)])
@@ -43,8 +46,11 @@ def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tup
     for stored in map(step_of, tx.each("step_one", [asdict(record.row)])):
         if stored.state is not StepState.OPEN:  # The worker lost the first reply and resent its request.
             return replace(fence, row=stored), []
-    answers = enqueue_in(tx, [job], flow_id=record.row.job_id)
-    done = replace(record.row, value=msgspec.json.encode(id_text(answers[0].job_id)).decode())
+    answers = enqueue_in(tx, jobs, batches, flow_id=record.row.job_id)
+    ids = [(UUID(bytes=job_id), is_created) for job_id, is_created in answers]
+    batch_id = UUID(bytes=batches[0].id) if batches else None
+    result = ids[0][0] if record.writing is WriteMode.START else SavedEnqueue(ids, batch_id)
+    done = replace(record.row, value=msgspec.json.encode(result).decode())
     return write_records(tx, session_id, [StepRecord(record.epoch, done)])[0], answers
 
 

@@ -32,9 +32,10 @@ from relet.store.port.values import JobUpdate
 from relet.web.remote.protocol import MAX_USAGE_KINDS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask
+from relet.work.runs.attempt import REASON_CHARS, failure, unserialisable_result, verdict
 from relet.work.runs.context_backend import RunHost
 from relet.work.runs.field_check import FieldCheck
-from relet.work.runs.run import REASON_CHARS, NullExecutor, Run, failure, unserialisable_result, verdict
+from relet.work.runs.run import NullExecutor, Run
 
 USAGE_ROWS_PER_UPDATE = 2 * MAX_USAGE_KINDS
 """How many row numbers to reserve for each report in which a remote worker sends counters, costs and LLM calls.

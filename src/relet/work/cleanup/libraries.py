@@ -17,6 +17,8 @@ from relet.store.external_tx.django import ASYNC_ORM, close_connections, has_dja
 from relet.store.external_tx.django_tenants import has_tenants
 
 if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
     from relet.work.cleanup.sqlalchemy import SessionTracker
 
 _NO_SESSIONS = nullcontext()
@@ -26,7 +28,7 @@ _SESSION_CLEANUP = Integration(
     uses=("sqlalchemy.orm:Session.get_transaction", "relet.work.cleanup.sqlalchemy:SessionTracker"),
 )
 _SESSION_WRITES = Integration(
-    "refuse a checkpoint inside the transaction of a SQLAlchemy session",
+    "refuse a checkpoint or a step inside the transaction of a SQLAlchemy session",
     requires="SQLAlchemy 2.0 or 2.1",
     uses=("sqlalchemy.orm:SessionTransactionOrigin", "relet.store.external_tx.sqlalchemy_writes:watch_session"),
 )
@@ -98,30 +100,37 @@ def protect_async_engines() -> None:
         separate_pools()
 
 
-def session_cleanup() -> SessionTracker | nullcontext[None]:
+def session_cleanup(*, sees_writes: bool = False) -> SessionTracker | nullcontext[None]:
     """Return a sync or async context manager that rolls back the SQLAlchemy sessions that a job or a step leaves open.
 
-    Otherwise the next job or step could commit those changes.
+    Otherwise the next job or step could commit those changes. `sees_writes` has the effect of `watch_session_writes`.
     """
     if not (has_sqlalchemy() and _SESSION_CLEANUP.fits()):
         return _NO_SESSIONS
     from relet.work.cleanup.sqlalchemy import SessionTracker
 
     protect_async_engines()  # The application may have imported SQLAlchemy after the worker's start.
-    return SessionTracker()
+    tracker = SessionTracker()
+    if sees_writes and _SESSION_WRITES.fits():
+        tracker.on_begin = _watch_session
+    return tracker
 
 
 def watch_session_writes() -> None:
     """Let `has_uncommitted_session` see the running job's later statements. It always sees what the ORM flushes."""
     if (tracker := _tracker_of_writes()) is not None:
-        from relet.store.external_tx.sqlalchemy_writes import watch_session
+        tracker.on_begin = _watch_session
 
-        tracker.on_begin = watch_session
+
+def _watch_session(session: Session) -> None:
+    from relet.store.external_tx.sqlalchemy_writes import watch_session
+
+    watch_session(session)
 
 
 def has_uncommitted_session() -> bool:
     """Return whether the running job is inside a session's `begin()`, or has written through one without a commit."""
-    if (tracker := _tracker_of_writes()) is None:
+    if (tracker := _tracker_of_writes()) is None or not tracker.open:
         return False
     from relet.store.external_tx.sqlalchemy_sessions import is_autobegun
     from relet.store.external_tx.sqlalchemy_writes import has_uncommitted_rows

@@ -28,7 +28,7 @@ from relet.job.job import Flag
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Cancel, Ended, Outcome, Reject
 from relet.job.state import State
-from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.job.steps import Naming, StepKey, StepKind, StepRow, StepState
 from relet.job.stored_texts import UNSERIALISABLE_PREFIX
 from relet.runtime.clock import SECOND
 from relet.work.flows.methods import FlowMethods
@@ -190,17 +190,17 @@ class Undo:
                 await wait_for_newer_code(self._flow, f"{unknown} in the result of {row.label}")
             raise
         if queue_option(task):
-            (undone,) = await self._flow.run_jobs([(row.label, call)], None)
+            (undone,) = await self._flow.run_jobs([(row.label, call)], None) or []
         else:
             name = self._flow.journal.saved_name(name_of(task.fn, None), row.label, task.name)
-            undone = await self._step(self._flow.step_factory.work_for_call(call), name, row.label, is_named=False)
+            undone = await self._step(self._flow.step_factory.work_for_call(call), name, row.label, Naming.FUNCTION)
         if undone.state is StepState.FAILED and undone.error_kind != "Cancel":
             self._failed.append(undone)
 
-    async def _step(self, work: StepWork, name: str, key: str, *, is_named: bool) -> StepRow:
+    async def _step(self, work: StepWork, name: str, key: str, naming: int) -> StepRow:
         # Ignore the exception, because the step's stored row, which is returned below, records the failure.
         with suppress(StepFailed, JobFailed, JobCancelled, Cancel, PayloadError):
-            await run_step(self._flow, work, name, key, is_named=is_named)
+            await run_step(self._flow, work, name, key, naming)
         return self._flow.journal.rows[name, key]
 
     async def _result(self, row: StepRow) -> str | None:
@@ -241,7 +241,7 @@ class Undo:
             raise
         work = self._flow.step_factory.work_for_call(call)
         work = replace(work, idempotency_key=key, repeats_job_id=row.child_id or row.job_id)
-        repeated = await self._step(work, "repeat", row.label, is_named=True)
+        repeated = await self._step(work, "repeat", row.label, Naming.GIVEN)
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
             self._failed.append(repeated)
         return repeated.value

@@ -5,19 +5,20 @@ Waiting is the only difference between synchronous and async flows.
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import wait
 from contextlib import AbstractAsyncContextManager, nullcontext
 from queue import SimpleQueue
 from threading import get_ident
 from types import FrameType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from relet.app.tasks.awaitables import with_awaited_result
 from relet.errors import UsageError
 from relet.introspection.frames import is_frame_of, with_calling_frames
-from relet.job.outcome import Ended, Outcome
+from relet.job.outcome import Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
@@ -34,6 +35,31 @@ class UnwindFlow(BaseException):
     """
 
 
+class Finished(NamedTuple):
+    """The flow's function has returned, or raised an error of its own."""
+
+
+class Suspended(NamedTuple):
+    """The flow leaves its worker to wait for these steps, sleeps, events and child jobs."""
+
+    rows: Sequence[StepRow]
+
+
+class Stopped(NamedTuple):
+    """The run must end with this outcome, for example because its job was cancelled or a write has failed."""
+
+    outcome: Outcome
+
+
+class Failed(NamedTuple):
+    """Relet has stopped the flow with an engine error, which fails the attempt. The flow cannot catch it."""
+
+    error: Exception
+
+
+RunEnd = Finished | Suspended | Stopped | Failed
+
+
 class Waiter(ABC):
     """Runs a flow's function until it finishes or has to wait, and decides when the flow is suspended.
 
@@ -44,19 +70,8 @@ class Waiter(ABC):
     """The exception that is raised inside the flow's function to exit it when the flow is suspended or stopped."""
 
     def __init__(self, run: Run) -> None:
-        self.halted: Outcome | None = None
-        """How this run of the flow ends, if it was stopped early. Otherwise None.
-
-        Once this is set, no new step starts, and the return value of the flow's function is ignored.
-        """
-        self.engine_error: Exception | None = None
-        """An error with which Relet has stopped the flow, if any. It fails the attempt, and the flow cannot catch it."""
-        self.awaited: Sequence[StepRow] | None = None
-        """The steps, sleeps, events and child jobs that the flow waits for, or None if it was not suspended."""
-        self.finished = False
-        """True once the flow's function has finished, or is being interrupted to suspend or stop the flow."""
-        self.unwinding = False
-        """True once the asyncio tasks of an async flow are being cancelled, because its run is over."""
+        self.end: RunEnd | None = None
+        """How this run of the flow ends, once that is known. From then on, no new step starts. Set it with `end_with`."""
         self._run = run
         self._thread = get_ident()
         self._active_calls = 0
@@ -71,6 +86,21 @@ class Waiter(ABC):
         """The flow steps that are being saved, each with the future or queue on which the store's reply will arrive."""
         run.on_recorded = self._answered
         run.on_wake = self._stop_waiting
+
+    @property
+    def is_halted(self) -> bool:
+        """Whether the run was cut short, so that it must write nothing more."""
+        return isinstance(self.end, Stopped | Failed)
+
+    def end_with(self, end: RunEnd) -> None:
+        """Decide how the run ends. The first call counts, but one of the run's last writes can still stop it."""
+        if self.end is None or (isinstance(end, Stopped) and not self.is_halted):
+            self.end = end
+
+    @property
+    def is_called_by_flow(self) -> bool:
+        """Whether the caller is the flow's own code, in the flow's own thread."""
+        return RUNNING.get(None) is self._run and get_ident() == self._thread
 
     def check_caller(self) -> None:
         """Refuse a call such as `flow.step` if it is made inside another step or from another thread."""
@@ -144,6 +174,14 @@ class Waiter(ABC):
         """
         return False
 
+    def has_lagging_branches(self) -> bool:
+        """Return whether an asyncio task of the flow awaits something else than Relet, and may yet reach a saved step."""
+        return False
+
+    def live_branches(self) -> Iterable[asyncio.Future[Any]]:
+        """Return the unfinished asyncio tasks of the flow. Any thread may call this."""
+        return ()
+
     def branch_errors(self) -> list[BaseException]:
         """Return the exceptions raised by the asyncio tasks that the flow has started."""
         return []
@@ -161,17 +199,17 @@ class Waiter(ABC):
 
     def set_engine_error(self, error: Exception) -> None:
         """Make the flow's current attempt fail with this error, unless the flow has already stopped or finished."""
-        if self.halted is None and not self.finished:
-            self.engine_error = with_calling_frames(error, self._is_outermost)
-            self.halted = Outcome(Ended.FAILURE)
+        if self.end is None:
+            self.end = Failed(with_calling_frames(error, self.is_outermost))
 
     @abstractmethod
-    def _is_outermost(self, frame: FrameType) -> bool:
+    def is_outermost(self, frame: FrameType) -> bool:
         """Return whether this stack frame is the flow's outermost one, so that all its callers are worker code."""
 
     async def halt(self, outcome: Outcome | None = None) -> NoReturn:
         """Stop executing the flow at this point, and keep its other asyncio tasks from starting new work."""
-        self.halted = self.halted or outcome
+        if outcome is not None:
+            self.end_with(Stopped(outcome))
         while True:
             await self.park(())
 
@@ -220,18 +258,16 @@ class ThreadWaiter(Waiter):
         try:
             return body()
         except BaseException:
-            if self.awaited is None and self.engine_error is None:
+            if self.end is None:
                 raise
         finally:
-            self.finished = True
+            self.end_with(Finished())
 
-    def _is_outermost(self, frame: FrameType) -> bool:
+    def is_outermost(self, frame: FrameType) -> bool:
         return is_frame_of(frame, ThreadWaiter.drive)
 
     async def park(self, rows: Sequence[StepRow]) -> None:
-        if not self.finished:
-            self.awaited = rows
-            self.finished = True
+        self.end_with(Suspended(rows))
         raise UnwindFlow
 
     async def send(self, record: StepRecord) -> Recorded | None:

@@ -12,8 +12,9 @@ from typing import Any, Protocol
 from relet.app.tasks.awaitables import with_awaited_result_async
 from relet.errors import Verdict
 from relet.job.outcome import Outcome
+from relet.work.runs.attempt import LEASE_LOST
 from relet.work.runs.pace import Pace
-from relet.work.runs.run import LEASE_LOST, Run
+from relet.work.runs.run import Run
 
 
 class PassObserver(Protocol):

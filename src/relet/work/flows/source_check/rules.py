@@ -11,6 +11,7 @@ _MODEL = r"django\.db\.models\.base\.Model"
 _QUERY = r"(objects|all\(\)|filter\(\)|exclude\(\)|using\(\))"
 _CACHE = r"(django\.utils\.connection\.ConnectionProxy|redis\.[\w.]+)\(\)"
 _OUTSIDE = "runs outside a step, so"
+_REPEATS = "it is repeated each time the flow resumes"
 _CHANGES = "gives another value when the flow resumes, and"
 
 
@@ -21,22 +22,18 @@ class Rule(Enum):
     any task and `app` for any app. The application's own class has the name of its first base class from a library.
     """
 
-    DIRECT_CALL = (
-        f"{_OUTSIDE} the task runs again each time the flow resumes. Write flow.step(task.call(…)).",
-        r"task(\.options\(\))*(\.run_now)?",
-    )
-    ENQUEUE = (
-        f"{_OUTSIDE} it enqueues another job each time the flow resumes. Write flow.start(task.call(…)).",
-        r"(task(\.(options|call)\(\))*|app)\.(a?enqueue\w*|delay|apply_async)",
+    BLOCKING_CALL = (
+        f"blocks, so an async flow cannot save it, and {_REPEATS}. Await its async version, flow.step or flow.start.",
+        r"task(\.options\(\))*|(task(\.(options|call)\(\))*|app)\.(a?enqueue\w*|delay|apply_async)|app\.a?emit",
     )
     EFFECT = (
-        f"{_OUTSIDE} it is repeated each time the flow resumes. Move it into a step.",
-        r"app\.a?emit",
+        f"{_OUTSIDE} {_REPEATS}. Move it into a step, which unfinished flows will run once more.",
+        r"task(\.options\(\))*\.run_now",
         rf"{_MODEL}\b.*\.a?(save|delete|create|bulk_create|bulk_update|update_or_create)",
         rf"{_MODEL}\b.*\.{_QUERY}\.a?update",
         r"django\.core\.mail\.(send_\w+|mail_\w+|.*\.send)",
         rf"{_CACHE}\.a?(set|add|delete|incr|decr|publish)",
-        r"(requests|httpx|aiohttp)(\.\w+)*(\(\))?\.(post|put|patch|delete)",
+        r"(requests|httpx|aiohttp|urllib3|http\.client)(\.\w+)*(\(\))?\.(post|put|patch|delete)",
         r"sqlalchemy\..*\.(commit|begin\(\)\.add)",
         r"celery\..*\.(delay|apply_async|send_task)",
         r"stripe\..*\.(create|modify|cancel)",
@@ -56,10 +53,6 @@ class Rule(Enum):
         r"task(\.options\(\))*\.(call|options)",
     )
     MISSING_AWAIT = ("is not awaited, so the flow goes on without it. Put await before it.",)
-    TRANSACTION = (
-        "surrounds a step or a wait. A wait or a retry rolls it back, but its steps stay done. Open it inside one step.",
-        r"django\.db\.transaction\.atomic|sqlalchemy\..*\.begin",
-    )
     TIMER = (
         "cannot limit a step or a wait, because its timer is not saved. Use the timeout of flow.wait_for or of the task.",
         r"asyncio\.(\w+\.)?(timeout|timeout_at|wait_for)",
@@ -67,6 +60,7 @@ class Rule(Enum):
     IMPOSSIBLE_EXCEPT = (
         "is never raised here. A failed step raises StepFailed, a failed child JobFailed, and a wait's timeout gives None.",
     )
+    TIMEOUT_EXCEPT = ("is never raised here. A wait that runs out gives None, and a step that does raises StepFailed.",)
     MISSING_KEY = ("is reached twice without a key, so the flow fails the second time. Give each call its own key.",)
     SLEEP = (
         "occupies a worker, and starts over each time the flow resumes. Use flow.sleep.",
@@ -78,12 +72,23 @@ class Rule(Enum):
         self.message = message
         self.calls = calls
 
+    @property
+    def holds_flow(self) -> bool:
+        """Whether this mistake means a wrong result. The others cost time, or make the flow fail by themselves."""
+        return self not in (Rule.IMPOSSIBLE_EXCEPT, Rule.MISSING_KEY, Rule.SLEEP)
+
 
 FLOW_METHOD = re.compile(
     r"flow(?P<has_key>\.under\(\))*\.(?P<name>step|start|now|run|run_all|sleep|wait_for|first|each|again)"
 )
 MODEL_LOOKUP = re.compile(rf"{_MODEL}\.objects\.(?!.*values)(.*\.)?a?(get|first|last)")
 """The calls that return an instance of a Django model."""
+OPTIONS_CALL = re.compile(r"task(\.options\(\))*\.options")
+SQL_CALL = re.compile(r"(_?sqlite3|psycopg2?|asyncpg|pymysql|django\.db|sqlalchemy)\b.*\.execute(many)?")
+WRITING_SQL = re.compile(
+    r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:with\b.*?[()]\s*)?(?:insert|update|delete|merge|replace)\s",
+    re.IGNORECASE | re.DOTALL,
+)
 CACHE_CALL = re.compile(rf"{_CACHE}\.a?(?P<method>get|set)")
 HARMLESS_CALL = re.compile(r"flow\.(log|progress|under)|logging\..*|functools\.partial")
 """The calls that raise none of the application's errors."""

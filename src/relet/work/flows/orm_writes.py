@@ -1,0 +1,62 @@
+"""Show a flow each write that its own code makes through Django or SQLAlchemy, before the database gets it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import cache
+from typing import Any, cast
+
+from relet.store.connections.current import flow_body
+from relet.store.external_tx.django import has_django, used_connections
+from relet.work.flows.source_check.rules import WRITING_SQL
+
+_EFFECT = "writes to a database"
+
+
+def watch_orm_writes() -> None:
+    """Watch those of the two libraries that are loaded. Call this in the thread that is about to run a flow."""
+    if "sqlalchemy" in sys.modules:
+        _watch_engines()
+    if has_django():
+        _watch_new_connections()
+        for connection in used_connections():
+            _watch_connection(connection)
+
+
+@cache
+def _watch_engines() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
+
+    event.listen(Engine, "before_cursor_execute", _on_sqlalchemy_statement)
+
+
+def _on_sqlalchemy_statement(
+    _connection: object, _cursor: object, sql: object, _params: object, context: Any, _many: bool
+) -> None:
+    # Relet's own statements belong to an enqueue, which the flow has already seen.
+    if flow_body() is not None and not (context and context.execution_options.get("relet_own")):
+        _before_statement(sql)
+
+
+@cache
+def _watch_new_connections() -> None:
+    from django.db.backends.signals import connection_created
+
+    cast("Any", connection_created).connect(_watch_connection)
+
+
+def _watch_connection(connection: Any, **_signal: object) -> None:
+    if _on_django_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _on_django_statement)  # An open `execute_wrapper` block removes the last.
+
+
+def _on_django_statement(execute: Callable[..., Any], sql: object, *others: Any) -> Any:
+    _before_statement(sql)
+    return execute(sql, *others)
+
+
+def _before_statement(sql: object) -> None:
+    if (body := flow_body()) is not None and isinstance(sql, str) and WRITING_SQL.match(sql):
+        body.before_effect(_EFFECT)
