@@ -41,10 +41,10 @@ def anchor(heading: str) -> str:
 
 
 def anchors(text: str) -> set[str]:
-    """Return the anchors of all headings of a page, and those that it keeps for headings that have moved."""
+    """Return the anchors of all headings of a page."""
     prose = re.sub(r"(?ms)^```.*?^```", "", text)
     headings = re.findall(r"(?m)^#{1,6} (?:!\[\]\(.+?\) )?(.+)$", prose)  # A logo is not part of the anchor.
-    return {*map(anchor, headings), *re.findall('<a id="(.+?)">', prose)}
+    return set(map(anchor, headings))
 
 
 def field_docs(node: ast.ClassDef) -> Iterator[tuple[str, str]]:
