@@ -182,12 +182,11 @@ from relet import App, Flow
 app = App()
 
 @app.task
-def mail() -> None: ...
-
-@app.task
 def welcome(flow: Flow) -> None:
-    mail.enqueue()
-    flow.sleep("1d")
+    try:
+        flow.sleep("1d")
+    except KeyError:
+        pass
 
 @pytest.mark.parametrize("errors", ["raise", "ignore"])
 def test_welcome(relet_test, errors, caplog):
@@ -200,14 +199,14 @@ def test_welcome(relet_test, errors, caplog):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", ["0", "1"])
-def test_pytest_lists_an_enqueue_outside_a_step_and_the_test_passes(tmp_path: Path, processes: str) -> None:
+def test_pytest_lists_a_warning_about_a_flow_and_the_test_passes(tmp_path: Path, processes: str) -> None:
     (tmp_path / "test_theirs.py").write_text(THEIR_FLOW_TEST)
     done = subprocess.run([*PYTEST, "-n", processes], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.partition("warnings about Relet tasks")[2].splitlines()[1:3] == [
         "test_theirs.py::test_welcome[raise]",
         "test_theirs.py::test_welcome[ignore]",
     ]
-    assert done.stdout.count("test_theirs.welcome: This flow enqueues test_theirs.mail outside a step") == 1
+    assert done.stdout.count("in test_theirs.welcome, KeyError is never raised here") == 1
     assert "errors in Relet tasks" not in done.stdout
 
 
