@@ -75,17 +75,17 @@ def use_library():
 @pytest.mark.parametrize(
     ("library", "needs"),
     [
-        pytest.param(SQLALCHEMY_1_4, None, id="sqlalchemy-1.4"),
-        pytest.param(SQLALCHEMY_1_3, "SQLAlchemy 1.4", id="sqlalchemy-1.3"),
-        pytest.param(DJANGO_3_2, None, id="django-3.2"),
-        pytest.param(DJANGO_WITHOUT_ASGIREF, "asgiref", id="django-2"),
-        pytest.param(UNUSABLE_PRICES, "genai-prices", id="genai-prices"),
+        pytest.param(SQLALCHEMY_1_4, ["SQLAlchemy 2.0"], id="sqlalchemy-1.4"),
+        pytest.param(SQLALCHEMY_1_3, ["SQLAlchemy 2.0", "SQLAlchemy 1.4"], id="sqlalchemy-1.3"),
+        pytest.param(DJANGO_3_2, [], id="django-3.2"),
+        pytest.param(DJANGO_WITHOUT_ASGIREF, ["asgiref"], id="django-2"),
+        pytest.param(UNUSABLE_PRICES, ["genai-prices"], id="genai-prices"),
     ],
 )
-def test_jobs_succeed_with_one_warning_for_a_skipped_feature(tmp_path: Path, library: str, needs: str | None):
+def test_jobs_succeed_with_one_warning_for_a_skipped_feature(tmp_path: Path, library: str, needs: list[str]):
     (tmp_path / "program.py").write_text(library + PROGRAM)
 
     *warnings, by_worker, by_harness = sorted(Folder(tmp_path).python("program.py").splitlines())
 
     assert by_worker == by_harness == "[None, None, None, None]"
-    assert [needs in warning for warning in warnings] == ([True] if needs else [])
+    assert all(need in warning for need, warning in zip(needs, warnings, strict=True))
