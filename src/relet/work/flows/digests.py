@@ -14,8 +14,6 @@ import msgspec
 
 from relet.app.tasks.task import AnyTask, Call
 
-_encode = msgspec.json.Encoder().encode
-
 
 class Digester:
     """Hashes the arguments of one flow. The order of sets and dictionaries makes no difference.
@@ -38,8 +36,7 @@ class Digester:
     def of(self, *values: object) -> int:
         """Return the digest of these values, or 0 if they have no stable form."""
         try:
-            plain = msgspec.to_builtins(values, order="deterministic", str_keys=True, enc_hook=_stable_form)
-            data = self._prefix + _encode(plain)
+            data = self._prefix + _encode(values)
         except Exception:  # noqa: BLE001  a step may take any object, whose own methods may raise anything
             return 0
         return int.from_bytes(blake2b(data, digest_size=7).digest()) << 1 | self._last_bit
@@ -86,6 +83,16 @@ def _stable_form(value: Any) -> object:
     if (row_id := getattr(value, "__dict__", {}).get("id")) is not None:  # The other fields of an ORM's row may change.
         return kind.__name__, row_id
     return kind.__name__ if kind.__str__ is object.__str__ else str(value)
+
+
+_ENCODER = msgspec.json.Encoder(order="deterministic", enc_hook=_stable_form)
+
+
+def _encode(values: object) -> bytes:
+    try:
+        return _ENCODER.encode(values)
+    except TypeError:  # The encoder sorts only keys that are text. Converting first takes four times as long.
+        return _ENCODER.encode(msgspec.to_builtins(values, order="deterministic", str_keys=True, enc_hook=_stable_form))
 
 
 def inputs_of(step: Callable[..., Any], flow: CodeType) -> object:
