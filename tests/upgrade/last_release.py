@@ -4,6 +4,7 @@ A test that fails shows a change that users may notice. Mend the product, or giv
 This file is also the pytest plug-in of that run.
 """
 
+import gc
 import shutil
 import subprocess
 import sys
@@ -53,6 +54,13 @@ def pytest_make_collect_report(collector):
             f"no longer imports ({count} tests): {report.longreprtext.splitlines()[-1]}",
         )
     return report
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(call):
+    # Before Python 3.11.5, pytest crashes if a finalizer logs a traceback while pytest parses a failed test's source.
+    if call.excinfo is not None:
+        gc.collect()
 
 
 def pytest_collection_modifyitems(items):
