@@ -97,7 +97,6 @@ def test_write_that_escapes_the_jobs_transaction_is_warned_of_once(site, t, capl
             site.execute(statement)
         site.execute("DELETE FROM entry")
 
-    wrappers = [*connection.execute_wrappers]  # A flow of an earlier test may have left its own.
     escape.enqueue("SELECT 1")
     t.run_until_idle()
     assert "ctx.transaction()" not in caplog.text
@@ -106,7 +105,8 @@ def test_write_that_escapes_the_jobs_transaction_is_warned_of_once(site, t, capl
         escape.enqueue("INSERT INTO entry VALUES ('payment')")
     t.run_until_idle()
     assert caplog.text.count("writes through Django inside ctx.transaction()") == 1
-    assert connection.execute_wrappers == wrappers
+    # Once a process has run a flow, every connection has the wrapper that watches flows.
+    assert {wrapper.__module__ for wrapper in connection.execute_wrappers} <= {"relet.work.flows.orm_writes"}
 
 
 MODELS = """

@@ -140,7 +140,7 @@ def test_transaction_on_a_standby_is_traced_to_its_feedback():
         bed = PostgresBed(pair.old)
         run(pair.new, "alter system set hot_standby_feedback = on")
         run(pair.new, "select pg_reload_conf()")
-        pair.await_standby()
+        until(lambda: run(pair.new, f"select from pg_database where datname = '{bed.name}'"))
         with closing(Shop(bed)) as shop, psycopg.connect(pair.new.url(bed.name)) as report:
             report.execute(SNAPSHOT)
             until(lambda: run(pair.old, "select 1 from pg_stat_replication where backend_xmin is not null"))

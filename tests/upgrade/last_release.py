@@ -58,7 +58,7 @@ def pytest_make_collect_report(collector):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_makereport(call):
-    # Before Python 3.11.5, pytest crashes if a finalizer logs a traceback while pytest parses a failed test's source.
+    # Before Python 3.11.8, pytest crashes if a finalizer logs a traceback while pytest parses a failed test's source.
     if call.excinfo is not None:
         gc.collect()
 
