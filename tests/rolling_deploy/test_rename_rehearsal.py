@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from relet import App
+from relet import App, JobFailed
 from tests.docs.pages import ROOT, blocks_of
 from tests.rolling_deploy.test_flow_rehearsal import CURRENT, Shop, stop
 from tests.support.waiting import until
@@ -145,14 +145,27 @@ def test_each_payment_is_made_once_through_a_rename_kills_and_a_rollback(shop):
     assert not (shop.deployment.folder / "refunded").exists()
 
 
-def test_rename_that_changes_the_task_name_pays_twice(shop):
-    """This is the control, which shows that the rehearsal can notice a second payment."""
+def deploy_over_waiting_orders(shop, code: str) -> None:
     shop.install(BEFORE)
     old = shop.deployment.worker(CURRENT, "old")
     with shop.taking_orders():
         shop.wait_for_new_payments(old)
     stop(old)
-    shop.install(BEFORE.replace("charge", "charge_card"))
+    shop.install(code)
     shop.deployment.worker(CURRENT, "new")
+
+
+def test_rename_that_changes_the_task_name_holds_the_orders(shop):
+    deploy_over_waiting_orders(shop, BEFORE.replace("charge", "charge_card"))
+    first = shop.approve()[0]
+    with pytest.raises(JobFailed, match="FlowHeld"):
+        first.result(120)
+    assert [number for _, number, _ in shop.requests()].count(0) == 1
+    assert not (shop.deployment.folder / "refunded").exists()
+
+
+def test_second_step_for_one_payment_pays_twice(shop):
+    """This is the control, which shows that the rehearsal can notice a second payment."""
+    deploy_over_waiting_orders(shop, BEFORE.replace("flow.sleep(0.2)", 'flow.step(charge.call(first), key="again")'))
     shop.finish_orders()
     assert max(shop.payments().values()) == 2
