@@ -38,7 +38,7 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 166_200
+LINE_BUDGET = 166_210
 CODE_BUDGET = 108_200
 """The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 

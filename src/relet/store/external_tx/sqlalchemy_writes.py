@@ -1,13 +1,10 @@
 """Tell whether the open transaction of a SQLAlchemy session or connection has written anything.
 
-This goes by the kind of each statement, so it misses a `select` that calls a function which writes.
-
 Only the engines that Relet was given are watched. On any other engine, no statement counts as a write.
 """
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -17,19 +14,14 @@ from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.orm import Session, SessionTransaction
 
 from relet.introspection.sqlalchemy import add_listener, has_listener
+from relet.store.external_tx.statements import OWN_STATEMENT, may_write
 
-_OWN = "relet_own"
-"""The execution option that marks Relet's own statements."""
 _WRITES = "relet_writes"
 """The attribute of a connection that holds its `_Writes`."""
 _BASELINES = "relet_baselines"
 """The attribute of a session that maps its connections to the number of writes from before its transaction."""
 _IS_GIVEN = "relet_is_given"
 """The attribute that marks a session whose engines are watched."""
-_WRITING_SQL = re.compile(
-    r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:insert|update|delete|merge|replace|call|create|alter|drop|truncate)\b",
-    re.IGNORECASE | re.DOTALL,
-)
 
 
 @dataclass
@@ -76,7 +68,7 @@ def are_writes_known(session: Session) -> bool:
 
 def own_statement(sql: str) -> TextClause:
     """Return a statement that does not count as a write of the application."""
-    return text(sql).execution_options(**{_OWN: True})
+    return text(sql).execution_options(**{OWN_STATEMENT: True})
 
 
 def connection_has_written(connection: Connection) -> bool:
@@ -113,7 +105,7 @@ def _on_statement(
     writes.has_last_statement_failed = False
     if context is None or not (context.is_crud or _is_write(sql, connection)):
         return
-    if context.execution_options.get(_OWN):
+    if context.execution_options.get(OWN_STATEMENT):
         writes.by_relet += 1
     else:
         writes.by_application += 1
@@ -126,7 +118,7 @@ def _is_write(sql: Any, connection: Connection) -> bool:
     elif not isinstance(sql, str):
         with suppress(Exception):  # The statement has run, so judging it must not fail.
             sql = sql.as_string(connection.connection.driver_connection)
-    return not isinstance(sql, str) or _WRITING_SQL.match(sql) is not None
+    return not isinstance(sql, str) or may_write(sql)
 
 
 def _on_error(context: ExceptionContext) -> None:

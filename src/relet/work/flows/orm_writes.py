@@ -9,9 +9,7 @@ from typing import Any, cast
 
 from relet.store.connections.current import flow_body
 from relet.store.external_tx.django import has_django, used_connections
-from relet.work.flows.source_check.rules import WRITING_SQL
-
-_EFFECT = "writes to a database"
+from relet.store.external_tx.statements import OWN_STATEMENT, changes_rows
 
 
 def watch_orm_writes() -> None:
@@ -36,7 +34,7 @@ def _on_sqlalchemy_statement(
     _connection: object, _cursor: object, sql: object, _params: object, context: Any, _many: bool
 ) -> None:
     # Relet's own statements belong to an enqueue, which the flow has already seen.
-    if flow_body() is not None and not (context and context.execution_options.get("relet_own")):
+    if flow_body() is not None and not (context and context.execution_options.get(OWN_STATEMENT)):
         _before_statement(sql)
 
 
@@ -58,5 +56,5 @@ def _on_django_statement(execute: Callable[..., Any], sql: object, *others: Any)
 
 
 def _before_statement(sql: object) -> None:
-    if (body := flow_body()) is not None and isinstance(sql, str) and WRITING_SQL.match(sql):
-        body.before_effect(_EFFECT)
+    if (body := flow_body()) is not None and isinstance(sql, str) and changes_rows(sql):
+        body.before_effect("writes to a database")

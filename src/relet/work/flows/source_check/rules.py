@@ -85,10 +85,6 @@ MODEL_LOOKUP = re.compile(rf"{_MODEL}\.objects\.(?!.*values)(.*\.)?a?(get|first|
 """The calls that return an instance of a Django model."""
 OPTIONS_CALL = re.compile(r"task(\.options\(\))*\.options")
 SQL_CALL = re.compile(r"(_?sqlite3|psycopg2?|asyncpg|pymysql|django\.db|sqlalchemy)\b.*\.execute(many)?")
-WRITING_SQL = re.compile(
-    r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:with\b.*?[()]\s*)?(?:insert|update|delete|merge|replace)\s",
-    re.IGNORECASE | re.DOTALL,
-)
 CACHE_CALL = re.compile(rf"{_CACHE}\.a?(?P<method>get|set)")
 HARMLESS_CALL = re.compile(r"flow\.(log|progress|under)|logging\..*|functools\.partial")
 """The calls that raise none of the application's errors."""
