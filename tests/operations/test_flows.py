@@ -30,7 +30,7 @@ class Decision:
     plan: Literal["basic", "gold"] = "basic"
 
 
-def declare(app: App, step: str = "pay") -> App:
+def declare(app: App, step: str = "pay", version: int = 1) -> App:
     @app.task(name="pay")
     def pay() -> dict[str, str]:
         return {"receipt": "<b>r1</b>", "password": "hunter2"}
@@ -44,8 +44,10 @@ def declare(app: App, step: str = "pay") -> App:
             raise Reject("torn")
         return n
 
-    @app.task(name="order", retry=1)
+    @app.task(name="order", retry=1, version=version)
     def order(flow: Flow, event: str = "ok:7", bug: bool = False) -> Decision | None:
+        if version > 1:
+            flow.step(page.call(1))
         flow.step(pay.call(), undo=refund, name=step)
         assert not bug
         return flow.wait_for(event, Decision, timeout="7d")
@@ -327,6 +329,14 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     code.app = declare(App(app.url), step="charge")
     assert "would be held: This flow would begin charge" in cli("flows", "check", "-A", "next_release", status=6)
     assert app.flows.show(job.id) == before
+
+
+def test_check_does_not_advise_waking_a_flow_that_only_its_higher_version_lets_go_on(app, cli, monkeypatch):
+    started(app)
+    monkeypatch.setitem(sys.modules, "next_release", code := module_from_spec(ModuleSpec("next_release", None)))
+    code.app = declare(App(app.url), version=2)
+    report = cli("flows", "check", "-A", "next_release", status=6)
+    assert ("only the higher version allows this" in report, "jobs snooze" in report) == (True, False)
 
 
 def test_check_explains_flows_that_give_up(app, cli, monkeypatch):
