@@ -5,7 +5,7 @@ from typing import get_args
 import pytest
 
 from relet.app.tasks.options import CallOptions, TaskOptions
-from relet.operations.bulk_changes import BulkKindName
+from relet.operations.verbs import BulkVerb
 from tests.combinations.calls import OPTIONS, TASKS
 from tests.combinations.generate import ALWAYS, BULK_VERBS, INTERRUPTING, SOMETIMES
 from tests.combinations.player import STEPS
@@ -35,7 +35,7 @@ def test_sequence_generator_covers_every_task_and_enqueue_option():
 
 def test_random_test_scenarios_can_include_every_kind_of_action():
     assert {*ALWAYS, *SOMETIMES, *INTERRUPTING} == set(STEPS)
-    assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
+    assert set(get_args(BulkVerb)) == BULK_VERBS.keys()
 
 
 @pytest.mark.slow

@@ -18,6 +18,7 @@ from relet.rules.limits.limits import BLOCK
 from relet.store.port.store import Store
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine, SessionStats
 from tests.store.helpers import IDS, Worker, decide, new
+from tests.support.purge import purge_queue
 
 AGREED = {SettleAnswer.ACCEPTED, SettleAnswer.REPLAYED}
 ONCE = Policy(Retry(1))
@@ -270,10 +271,10 @@ def resolve_dead(stage: Stage) -> Act:
     return Act(lambda store: store.resolve_dead(job_id, True, "me", "known"), [job_id])
 
 
-def purge_queue(stage: Stage) -> Act:
+def purge(stage: Stage) -> Act:
     worker = stage.worker()
     jobs = stage.put(worker, 3)
-    return Act(lambda store: store.purge_queue(worker.queues[0], "me", 10), jobs)
+    return Act(lambda store: purge_queue(store, worker.queues[0], "me", 10), jobs)
 
 
 def effects(stage: Stage) -> Act:
@@ -304,6 +305,6 @@ ACTS: dict[str, Callable[[Stage], Act]] = {
         *(enqueue_one, enqueue_several, enqueue_keyed, enqueue_replacing, enqueue_debounced, claim),
         *(settle_success, settle_failure, settle_dead, settle_release, settle_snooze, settle_cancel, settle_keyed),
         *(settle_with_job_updates, settle_and_claim, renew, listen, end_session, reclaim, reclaim_expired, promote),
-        *(cancel_ready, cancel_scheduled, cancel_running, retry_dead, resolve_dead, purge_queue, effects),
+        *(cancel_ready, cancel_scheduled, cancel_running, retry_dead, resolve_dead, purge, effects),
     )
 }

@@ -27,6 +27,7 @@ from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, JobUpdates, Lane, SessionInfo
 from relet.work.maintenance import WorkerParts, maintenance_tasks
 from relet.work.worker import Worker
+from tests.support.purge import purge_queue
 from tests.support.units import MS, SECOND
 
 LEASE = 3 * SECOND
@@ -237,10 +238,10 @@ def test_full_queue_reopens_when_its_backlog_drops_below_ninety_percent_of_the_l
         Refused, match=r"closed by max_backlog \(20 jobs are waiting; the queue reopens automatically below 18\)"
     ):
         store.enqueue([NewJob(SESSION, "t")])
-    store.purge_queue("default", "ann", 2)
+    purge_queue(store, "default", "ann", 2)
     task.run(store)
     assert [event for event, _ in recorder.events] == ["queue.full"]
-    store.purge_queue("default", "ann", 1)
+    purge_queue(store, "default", "ann", 1)
     task.run(store)
     store.enqueue([NewJob(SESSION, "t")])
     assert [event for event, _ in recorder.events] == ["queue.full", "queue.open"]
@@ -262,7 +263,7 @@ def test_queue_closed_by_operator_is_not_reopened_automatically(store: Store) ->
     fill(store, 20)
     store.close_queue("default", "ann", "moving")
     task.run(store)
-    store.purge_queue("default", "ann", 20)
+    purge_queue(store, "default", "ann", 20)
     task.run(store)
     with pytest.raises(Refused, match="closed by ann"):
         store.enqueue([NewJob(JOB, "t")])

@@ -11,7 +11,7 @@ import pytest
 from relet import App, Flow
 from relet.errors import Refused
 from relet.job.outcome import Ended, Outcome
-from relet.operations import bulk_actions, bulk_changes, bulk_steps
+from relet.operations import bulk_actions, bulk_steps, verbs
 from relet.operations.python import run_operation
 from relet.store.port.admin import BulkRow
 from relet.testing.manual_worker import ManualWorker
@@ -146,7 +146,7 @@ def test_undoing_a_bulk_retry_returns_jobs_to_the_dead_letter_queue_unless_they_
 
 
 def test_bulk_delete_skips_jobs_that_are_too_large_to_back_up_for_undo(app: App, monkeypatch: pytest.MonkeyPatch):
-    for module in (bulk_steps, bulk_changes):
+    for module in (bulk_steps, verbs):
         monkeypatch.setattr(module, "MAX_TRANSACTION_CHARS", 50)
     charges(app, "acme", 3)
     app.bulk.undo(app.bulk.start("cancel", customer="acme").id)

@@ -9,7 +9,7 @@ from msgspec.structs import fields
 from relet import App, Reject
 from relet.errors import Refused
 from relet.job.job import Options
-from relet.operations import bulk, bulk_changes, bulk_steps
+from relet.operations import bulk, bulk_steps
 from relet.operations.job_copy import NOT_COPIED
 from relet.rules.limits.customer import hold_name
 from relet.testing import Harness
@@ -180,10 +180,9 @@ def test_no_job_of_a_sequence_starts_while_the_sequence_is_being_cancelled(
     last = book.options(delay="1h").enqueue()
     for _ in range(6):
         last = (book if tie == "order" else book.options(after=last, on_dep_failure="run")).enqueue()
-    request = bulk_changes.BulkRequest("cancel", bulk_changes.JobQuery(task="book"))
     action_id = app.ids.job()
     with app._shared_store.use() as store:
-        store.begin_bulk(action_id, bulk_steps._json(request), "ann")
+        store.begin_bulk(action_id, '{"verb": "cancel", "query": {"task": "book"}}', "ann")
 
     for _ in range(20):
         with app._shared_store.use() as store:

@@ -8,7 +8,7 @@ Commands such as listing or cancelling jobs therefore need only a store URL.
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -17,8 +17,9 @@ from relet.cli.output import Output
 from relet.cli.target import open_target_store, resolve_settings, store_is_configured
 from relet.formats.duration import to_us
 from relet.formats.moment import is_now
-from relet.operations.operation import AuditDetails, Host, Invocation, Operation
-from relet.operations.perform import convert_input, perform
+from relet.operations.confirmed import Confirmed
+from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocation, Operation
+from relet.operations.perform import convert_input, perform, rehearse
 from relet.operations.python import ListPage, paginate
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
@@ -27,6 +28,7 @@ from relet.runtime.clock import SECOND, Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
 from relet.runtime.platform.host import node_name
 from relet.settings import Settings
+from relet.store.db.ledger import Ledger
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
 
@@ -57,6 +59,7 @@ class CommandHost(ExitStack):
         self._args = args
         self._out = out
         self._time_announced = False
+        self._ledger = Ledger()
         self._shared_store = SharedStore(lambda: self.store, lambda: self.settings.url)
         self.clock: Clock = SystemClock()
         self.ids = Ids(self.clock)
@@ -199,39 +202,45 @@ class CommandHost(ExitStack):
         return list(paginate(read_page, items, **inputs))
 
     def perform_bulk(
-        self, operation: Operation[T], confirmed_ids: Container[str] | None = None, /, **inputs: Any
+        self, operation: Operation[T], confirmed: Confirmed | None = None, /, **inputs: Any
     ) -> tuple[T, list[Any]]:
         """Run an action on many jobs or other items, and return its result and what happened to each item.
 
-        If `confirmed_ids` is given, only the items with those ids are changed.
+        If `confirmed` is given, only those jobs are changed.
         """
         changes: list[Any] = []
-        result, _ = self._invoke(operation, inputs, changes.append, confirmed_ids)
+        result, _ = self._invoke(operation, inputs, changes.append, confirmed)
         return result, changes
+
+    def take_ledger(self) -> Ledger:
+        """Return the notes on the operations since the last call, and start new ones."""
+        ledger, self._ledger = self._ledger, Ledger()
+        return ledger
+
+    def rehearse(self, operation: AnyOperation, /, **inputs: Any) -> None:
+        """Run an action and roll it back, so that `take_ledger` tells what it would do."""
+        rehearse(self._invocation(), operation, convert_input(inputs, operation.input_type))
 
     def _invoke(
         self,
         operation: Operation[T],
         inputs: Mapping[str, Any],
         on_item: Callable[[Any], object] | None = None,
-        confirmed_ids: Container[str] | None = None,
+        confirmed: Confirmed | None = None,
         progress: ScanProgress | None = None,
     ) -> tuple[T, AuditDetails]:
-        app = self._active_app or cast("Host", self)  # pyright takes no cached property for a property
-        call = Invocation(
-            app,
-            self.store,
-            self.visitor,
-            self.ids.job(),
-            on_item=on_item,
-            on_progress=progress or ScanProgress(self._out, self.clock),
-            confirmed_ids=confirmed_ids,
-            loaded=self._loaded_tasks,
-        )
+        call = self._invocation(on_item=on_item, confirmed=confirmed)
+        call.on_progress = progress or ScanProgress(self._out, self.clock)
         present = tidy_input(operation, {name: value for name, value in inputs.items() if value is not None})
         if field := future_field(operation, present):
             self._announce_time(field, present[field])
         return perform(call, operation, convert_input(present, operation.input_type)), call.audit
+
+    def _invocation(self, **fields: Any) -> Invocation:
+        app = self._active_app or cast("Host", self)  # pyright takes no cached property for a property
+        return Invocation(
+            app, self.store, self.visitor, self.ids.job(), loaded=self._loaded_tasks, ledger=self._ledger, **fields
+        )
 
     def _announce_time(self, field: str, text: str) -> None:
         """Print the exact date and time that a flag such as `--until 2h` stands for, once per command.

@@ -98,14 +98,10 @@ def replace_arguments(call: Invocation, task: str, stored: str, arguments: Mappi
     return encode_arguments(call, task, arguments if hidden is None else {**arguments, HIDDEN_ARGUMENT: hidden})
 
 
-def retry_with(call: Invocation, job_id: bytes, args: str | None, *, dependents: bool) -> bool:
-    """Retry a dead job, with new arguments if `args` is given.
-
-    Returns False if the job is not dead. Raises UniqueConflict.
-    """
-    keys = None if args is None else _changed_keys(call, job_id, args)
-    if args is not None:
-        record_correction(call, job_id)
+def retry_with(call: Invocation, job_id: bytes, args: str, *, dependents: bool) -> bool:
+    """Retry a dead job with new arguments. Returns False if the job is not dead, and raises UniqueConflict."""
+    keys = _changed_keys(call, job_id, args)
+    record_correction(call, job_id)
     return call.store.retry_dead(job_id, args, call.by, keys, dependents=dependents)
 
 

@@ -19,21 +19,15 @@ from relet.formats.ids import as_uuid, id_or_none, id_text
 from relet.formats.moment import from_at, from_at_or_none, time_text
 from relet.job.job import to_priority
 from relet.operations import bulk
-from relet.operations.bulk_changes import REPEATING_KINDS, BulkKindName, BulkRequest, guard_of, kind_of
-from relet.operations.bulk_steps import (
-    SelectionCursor,
-    backup_of,
-    encode_request,
-    request_of,
-    select,
-    snapshot_of,
-    step,
-    with_visibility,
-)
-from relet.operations.cancels import UndoCount, may_be_in_flow
+from relet.operations.bulk_preview import note_spared_flows, preview_of
+from relet.operations.bulk_steps import backup_of, encode_request, request_of, snapshot_of, step, with_visibility
+from relet.operations.cancels import choice_of, require_choice
+from relet.operations.change_run import ChangeRequest
 from relet.operations.matching import JobQuery, build_matcher, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
+from relet.operations.selection import ids_in
+from relet.operations.verbs import VERBS, BulkVerb, verb_of
 from relet.operations.visitor import Role
 from relet.operations.webhook_queue import search_sparing_deliveries
 from relet.records.admin import BulkAction, BulkJob, BulkPreview
@@ -43,7 +37,6 @@ from relet.records.record import Record
 from relet.rules.monitoring.search import TIME_FIELDS
 from relet.runtime.clock import MS, SECOND, pause
 from relet.store.port.admin import BulkRow
-from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 FOREGROUND_TIME_US = SECOND
@@ -53,14 +46,13 @@ Most actions finish within this time. Workers do any remaining work in the backg
 """
 WAIT_US = 20 * MS
 """The time to sleep before checking again while another process is working on the bulk action."""
-PREVIEW_TIME_LIMIT_US = 3 * SECOND
-MAX_EXAMPLES = 3
+PREVIEW_TIME_LIMIT_US = 6 * SECOND
 
 
 class StartBulk(JobQuery, kw_only=True):
     """The change to make, and the jobs to apply it to, selected by filters or ids."""
 
-    verb: BulkKindName
+    verb: BulkVerb
     """The change to make.
 
     `delete` normally removes succeeded and cancelled jobs. It removes dead letters only if the filters ask for dead
@@ -82,10 +74,17 @@ class StartBulk(JobQuery, kw_only=True):
     as_of: str | None = None
     """The `at` time from a preview's result. Pass it to select the same jobs as that preview did.
 
-    Durations in the filters then count back from this time, and jobs that were enqueued later are excluded.
+    Durations in the filters then count back from this time, and jobs that were enqueued or have ended later are
+    excluded.
     """
     dependents: bool = False
     """For `retry`, also restore the jobs that were cancelled because of the failure."""
+    undo_steps: bool | None = None
+    """For `cancel`, also cancel the matching flows that have steps to undo, and reverse those steps."""
+    keep_steps: bool | None = None
+    """Also cancel those flows, with every flow above them and their child jobs at any depth, but keep their steps."""
+    spare_flows: bool | None = None
+    """Leave those flows alone, without an error."""
 
 
 class OneBulk(Input):
@@ -121,67 +120,31 @@ class BulkJobPage(Record, frozen=True):
     next: UUID | None
 
 
-@query("bulk.preview", "/bulk/preview")
+@query("bulk.preview", "/bulk/preview", role=Role.OPERATOR)
 def preview(call: Invocation, params: StartBulk) -> BulkPreview:
-    """Count the jobs that a bulk action would change, and return up to three examples."""
+    """Tell what a bulk action would do, by making its changes and rolling them back. Includes up to three examples."""
     now = call.store.now()
-    until = call.app.clock.steady() + PREVIEW_TIME_LIMIT_US
-    request = with_visibility(call.store, _build_request(call, params, now))
-    cursor = SelectionCursor()
-    matched = 0
-    examples = list[JobRow]()
-    dependents = set[bytes]()
-    undo_count = UndoCount()
-    guard = guard_of(call.store, request)
-    while cursor is not None and call.app.clock.steady() <= until:
-        rows, cursor = select(call.store, request, now, cursor)
-        matched = matched + len(rows)
-        if params.verb in REPEATING_KINDS:
-            skipped = guard.check([row.id for row in rows])
-            rows = [row for row in rows if row.id not in skipped]
-        examples = (examples + rows)[:MAX_EXAMPLES]
-        if params.verb == "retry":
-            dependents |= call.store.insights.skipped_dependents([row.id for row in rows])
-        if params.verb == "cancel":
-            undo_count.add(call.store, (row.id for row in rows if may_be_in_flow(row)))
-        call.yield_connection()
-    undoable = kind_of(request).undo is not None
-    return BulkPreview(
-        matched,
-        cursor is not None,
-        list(map(JobInfo.of, examples)),
-        undoable,
-        from_at(now),
-        len(dependents),
-        guard.skipped,
-        guard.included,
-        undo_count.total,
-    )
+    return preview_of(call, with_visibility(call.store, _build_request(call, params, now)), now, PREVIEW_TIME_LIMIT_US)
 
 
 @act("bulk.start", "/bulk", status=202, repeatable=True)
 def start(call: Invocation, params: StartBulk) -> BulkAction:
-    """Start a bulk action on all matching jobs. Work that is not done within a second continues in the background."""
-    request = _build_request(call, params, call.store.now())
+    """Start a bulk action on all matching jobs. Work that is not done within a second continues in the background.
+
+    A cancel by filters other than `unique` spares the flows that have steps to undo, and the jobs that those wait for.
+    The request then fails after starting the action, unless it has `undo_steps`, `keep_steps` or `spare_flows`.
+    """
+    now = call.store.now()
+    request = _build_request(call, params, now)
     _check_scope(call, request)
-    action = begin(call, request)
+    note_spared_flows(call, with_visibility(call.store, request), now)
+    action = begin(call, replace(request, confirmed=None if call.confirmed is None else call.confirmed.packed))
     _audit_action(call, action, action.done)
-    if action.skipped and params.verb in REPEATING_KINDS and call.visitor.via == "python":
-        _warn_of_interrupted_jobs(call, request)
+    require_choice(call, request, f"Bulk action {action.id} cancels the other jobs.")
     return action
 
 
-def _warn_of_interrupted_jobs(call: Invocation, request: BulkRequest) -> None:
-    """Log how many interrupted jobs the new action has skipped so far."""
-    guard = guard_of(call.store, request)
-    after = None
-    while items := call.store.insights.bulk_items(call.job_id, "skipped", bulk.BATCH_SIZE, after):
-        guard.check([item.job_id for item in items])
-        after = items[-1].job_id
-    guard.warn(call)
-
-
-def begin(call: Invocation, request: BulkRequest) -> BulkAction:
+def begin(call: Invocation, request: ChangeRequest) -> BulkAction:
     """Save a new bulk action with `call.job_id` as its id, and process its first batches of jobs."""
     call.store.begin_bulk(call.job_id, encode_request(with_visibility(call.store, request)), call.by)
     return _run_first_steps(call, call.job_id)
@@ -225,8 +188,9 @@ def stop(call: Invocation, params: OneBulk) -> BulkAction:
 def undo(call: Invocation, params: OneBulk) -> BulkAction:
     """Undo a bulk action.
 
-    Undoing a cancel enqueues copies of the jobs, with new ids. Undoing a retry returns the jobs to the dead letters,
-    unless they have started. Undoing a delete restores the jobs, except for flows, which have no backup.
+    Undoing a cancel enqueues copies of the jobs and of their cancelled dependents, with new ids. Undoing a retry returns
+    the jobs to the dead letters, unless they have started. Undoing a delete restores the jobs, except for flows, which
+    have no backup.
 
     The copy of a job with `at_most_once` whose last run was cut short becomes a dead letter, instead of running.
 
@@ -236,9 +200,9 @@ def undo(call: Invocation, params: OneBulk) -> BulkAction:
     row = _require_row(call.store, params.id)
     request = request_of(row)
     _check_scope(call, request)
-    if kind_of(request).undo is None:
+    if verb_of(request).undo is None:
         raise Refused(
-            f"This bulk action cannot be undone. Its jobs were {kind_of(request).past}, and Relet cannot reverse that "
+            f"This bulk action cannot be undone. Its jobs were {verb_of(request).past}, and Relet cannot reverse that "
             "kind of change. Nothing was changed. If the action paused or throttled a customer's jobs, resume them "
             "with: relet customers resume"
         )
@@ -285,19 +249,19 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
             )
 
 
-def _check_scope(call: Invocation, request: BulkRequest) -> None:
+def _check_scope(call: Invocation, request: ChangeRequest) -> None:
     """Raise Forbidden unless the caller has permission for this bulk action's kind of change, such as cancelling jobs.
 
     Without this check, a caller who may not cancel jobs could still do so by starting a bulk action.
     """
-    if not call.visitor.may(scope := kind_of(request).scope, Role.OPERATOR):
+    if not call.visitor.may(scope := verb_of(request).scope, Role.OPERATOR):
         raise Forbidden(
             f"Your API token lacks the scope {scope}, which this bulk action requires. Nothing was done. Use a token "
             "that has this scope."
         )
 
 
-def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest:
+def _build_request(call: Invocation, params: StartBulk, now: int) -> ChangeRequest:
     """Validate the input of a bulk action, and build the request to store. Raises UsageError if it is invalid.
 
     Times such as "18:00" are converted to absolute times now, because a process in another time zone may continue the
@@ -317,13 +281,15 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
     times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}
     if as_of is not None:
         times["until"] = up_to(as_of, times["until"])
+        if VERBS[params.verb].states[0].ended:
+            times["ended_until"] = up_to(as_of, times["ended_until"])
     filters = {name: getattr(params, name) for name in JobQuery.__struct_fields__}
     job_query = replace(JobQuery(**filters), **{name: time_text(at) for name, at in times.items() if at is not None})
     build_matcher(lambda: call.store, job_query, now)
-    return BulkRequest(
+    return ChangeRequest(
         params.verb,
         replace(job_query, search=search_sparing_deliveries(call, job_query)),
-        None if params.ids is None else list(dict.fromkeys(as_uuid(text).bytes for text in params.ids)),
+        ids_in(params.ids),
         params.note,
         run_at=parse_due_time(params.due, now, name="due")
         if params.verb == "snooze" and params.due is not None
@@ -331,6 +297,7 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
         priority=0 if params.priority is None else to_priority(params.priority),
         grace_us=call.app.settings.cancel_grace_us,
         dependents=params.dependents,
+        flows=choice_of(params),
     )
 
 
@@ -390,7 +357,7 @@ def _record(store: Store, row: BulkRow) -> BulkAction:
         skipped=skipped,
         undone=undone,
         kept=kept,
-        undoable=kind_of(request).undo is not None and done > 0 and row.state != "undoing",
+        undoable=verb_of(request).undo is not None and done > 0 and row.state != "undoing",
         created_by=row.created_by,
         created_at=from_at(row.created_at),
         ended_at=from_at_or_none(row.ended_at),

@@ -1,156 +1,163 @@
-"""Cancel jobs with or without undoing their flows, and count the flows that a cancellation can undo."""
+"""The verbs cancel and purge, and the rule that neither undoes a flow unasked."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
+from typing import Protocol
 
-from msgspec.structs import astuple
-
-from relet.formats.duration import to_us
-from relet.formats.ids import id_text
+from relet.errors import Refused, UsageError
 from relet.job.job import options_of
 from relet.job.state import State
-from relet.operations import bulk
-from relet.operations.bulk import Changes, Part
-from relet.operations.matching import PENDING_STATES, is_undo
+from relet.operations.change_run import ChangeRequest, ChangeRun, ids_of, outcome, refused
+from relet.operations.effects import count
+from relet.operations.matching import PENDING_STATES, is_undo, required_value
 from relet.operations.operation import Invocation
-from relet.operations.selection import ManyJobs, SelectedJob, StateRule, select_jobs
 from relet.records.formatting import plural
 from relet.records.jobs import Change
+from relet.store.db.ledger import Effect, note, note_steps
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
-CANCEL = StateRule(
-    [*PENDING_STATES, State.RUNNING], "cancelled", "it has ended: {}", {State.RUNNING: "asked to cancel"}
-)
+UNFINISHED = (*PENDING_STATES, State.RUNNING)
 MAX_FAMILY_JOBS = 1_000
 """The most jobs that `keep_steps` cancels in one transaction, unless they all belong to one selected job's family."""
 
 
-class Cancellation(Change, frozen=True):
-    """The result of cancelling one job."""
-
-    flows_to_undo: int = 0
-    """The number of flows whose finished steps this can undo."""
-    also_cancelled: int = 0
-    """With `keep_steps`, the number of other jobs that were cancelled, because they belong to the same flows."""
-
-
-class Cancellations(Changes, frozen=True):
-    """The result of cancelling many jobs. With `keep_steps`, the counts include the other jobs of their flows."""
-
-    flows_to_undo: int = 0
-    """The number of flows whose finished steps this can undo."""
-
-
-class UndoCount:
-    """Counts the flows that cancelling some jobs can undo. Add the jobs before they are cancelled."""
-
-    def __init__(self) -> None:
-        self._flows = set[bytes]()
-        self._relatives = set[bytes]()
-
-    def add(self, store: Store, job_ids: Iterable[bytes]) -> None:
-        # Without this, a flow with many child jobs would be read again for each page of them.
-        if new := set(job_ids) - self._relatives:
-            family = store.insights.family(new)
-            self._flows |= family.flows_to_undo
-            self._relatives |= family.jobs.keys() - new
+class FlowChoice(Protocol):
+    """The input fields that say what a cancel does to flows with steps to undo."""
 
     @property
-    def total(self) -> int:
-        return len(self._flows)
+    def keep_steps(self) -> bool | None: ...
+    @property
+    def undo_steps(self) -> bool | None: ...
+    @property
+    def spare_flows(self) -> bool | None: ...
 
 
-def may_be_in_flow(row: JobRow) -> bool:
-    """Return whether a job is a child job, or has been claimed and so may be a flow with steps."""
-    return row.epoch > 0 or options_of(row.options).flow is not None
+def choice_of(params: FlowChoice) -> str:
+    """Return the value for `ChangeRequest.flows`. Raises UsageError if the caller has made several choices."""
+    choices = {"keep": params.keep_steps, "undo": params.undo_steps, "spare": params.spare_flows}
+    chosen = [choice for choice, is_set in choices.items() if is_set]
+    if len(chosen) > 1:
+        raise UsageError("Choose only one of keep_steps, undo_steps and spare_flows. Nothing was done.")
+    return chosen[0] if chosen else ""
 
 
-def count_flows_to_undo(store: Store, job_id: bytes) -> int:
-    """Return the number of flows that cancelling this job can undo."""
-    return len(store.insights.family([job_id], only_flows=True).flows_to_undo)
+def spares_flows(request: ChangeRequest) -> bool:
+    """Return whether a cancel leaves flows with steps to undo alone. An id or a unique key names its flow."""
+    query = request.query
+    is_named = request.ids is not None or query.unique or required_value(query, "unique") or required_value(query, "id")
+    return request.flows == "spare" or not (request.flows or is_named)
 
 
-def undo_warning(flows: int, *, is_done: bool = False, is_partial: bool = False) -> str:
-    """Return the warning that a cancellation can undo this many flows, or "" if there are none."""
-    if not flows:
-        return ""
-    count = f"{'at least ' if is_partial else ''}{plural(flows, 'flow')}"
-    warning = f"This cancellation can undo the finished steps of {count}."
-    return warning if is_done else f"{warning} To keep them, use: relet jobs cancel --keep-steps"
+def require_choice(call: Invocation, request: ChangeRequest, rest: str) -> None:
+    """Raise Refused if flows were spared although the caller has not asked for that. `rest` tells what was done.
 
-
-class Canceller:
-    """Cancels the jobs of one request, batch by batch."""
-
-    def __init__(self, call: Invocation, reason: str, grace: str | float | None, *, keep_steps: bool) -> None:
-        self._call = call
-        self._reason = reason or ("cancelled with keep_steps" if keep_steps else "")
-        self._grace_us = call.app.settings.cancel_grace_us if grace is None else to_us(grace, name="grace")
-        self._keep_steps = keep_steps
-        self._reported = set[bytes]()
-        """With `keep_steps`, the jobs of earlier batches and their families."""
-        self._undo_count = UndoCount()
-
-    def cancel(self, job_ids: Sequence[bytes]) -> Mapping[bytes, State | None]:
-        """Cancel these jobs, and return the previous state of each, in order. `keep_steps` adds their families."""
-        store = self._call.store
-        if self._keep_steps:
-            return store.cancel_keeping_steps(job_ids, self._reason, self._call.by, self._grace_us)
-        states = store.cancel_many(job_ids, self._reason, self._call.by, self._grace_us)
-        return {job_id: states[job_id] for job_id in job_ids}
-
-    def cancel_selected(self, params: ManyJobs) -> Cancellations:
-        """Cancel or count the jobs that `params` selects."""
-        parts = select_jobs(self._call, params, CANCEL)
-        if params.ids is None and not params.task:
-            parts = self._sparing_undos(parts)
-        changes = bulk.apply_in_batches(
-            self._call, parts, self._cancel_batch, CANCEL.preview, dry_run=params.dry_run, preview_batch=self._preview
+    A command fails by itself, after it has listed what happened to each job.
+    """
+    if not request.flows and call.visitor.via != "cli" and (flows := count(call.ledger, Effect.FLOW_SPARED)):
+        raise Refused(
+            f"Spared {plural(flows, 'flow')} with finished steps to undo. {rest} To cancel such flows too, repeat the "
+            "call with undo_steps, which reverses their steps, or with keep_steps. To spare them without this error, "
+            "add spare_flows."
         )
-        return Cancellations(*astuple(changes), flows_to_undo=self._undo_count.total)
 
-    def _sparing_undos(self, parts: Iterable[Part[SelectedJob]]) -> Iterator[Part[SelectedJob]]:
-        """Leave out undo jobs. With `keep_steps`, also leave out their child jobs, so that a due undo can finish."""
 
-        @cache
-        def is_undo_job(flow_id: str) -> bool:
-            flow = self._call.store.insights.flow(bytes.fromhex(flow_id))
-            return flow is not None and flow.undoes is not None
+def without_undo_jobs(store: Store, request: ChangeRequest, rows: Sequence[JobRow]) -> list[JobRow]:
+    """Leave undo jobs and their child jobs out of the matches of a cancel, unless its filter names a task."""
 
-        def is_spared(job: SelectedJob) -> bool:
-            parent = options_of(job.row.options).flow if self._keep_steps and job.row else None
-            return is_undo(self._call.store.insights, job.row) or (parent is not None and is_undo_job(parent))
+    @cache
+    def is_undo_job(flow_id: str | None) -> bool:
+        flow = flow_id and store.insights.flow(bytes.fromhex(flow_id))
+        return bool(flow and flow.undoes)
 
-        return (Part([job for job in part.items if not is_spared(job)], part.cursor) for part in parts)
+    if request.verb not in ("cancel", "purge") or request.query.task:
+        return list(rows)
+    return [row for row in rows if not (is_undo(store.insights, row) or is_undo_job(options_of(row.options).flow))]
 
-    def _cancel_batch(self, batch: list[SelectedJob]) -> Iterator[Change]:
-        job_ids = [job.id for job in batch if job.id not in self._reported]
-        may_split = self._keep_steps and len(job_ids) > 1
-        if may_split and len(self._call.store.insights.family(job_ids).jobs) > MAX_FAMILY_JOBS:
-            yield from self._cancel_batch(batch[: len(batch) // 2])
-            yield from self._cancel_batch(batch[len(batch) // 2 :])
-        elif job_ids:
-            self._count_undos(batch)
-            states = self.cancel(job_ids)
-            yield from self._unreported({job_id: CANCEL.result(job_id, state) for job_id, state in states.items()})
 
-    def _preview(self, batch: list[SelectedJob]) -> list[Change]:
-        previews = {job.id: CANCEL.preview(job) for job in batch if job.id not in self._reported}
-        if self._keep_steps:
-            family = self._call.store.insights.family(previews).jobs
-            previews |= {job_id: bulk.refused(id_text(job_id), "", family[job_id]) for job_id in sorted(family)}
-        self._count_undos(batch)
-        return self._unreported(previews)
+def note_undoable_steps(store: Store, effect: Effect, flow_ids: Iterable[bytes]) -> None:
+    """Note an effect on those steps of these flows that have an undo."""
+    note_steps(effect, (step for step in store.insights.finished_steps(flow_ids) if step.undo))
 
-    def _count_undos(self, batch: list[SelectedJob]) -> None:
-        if not self._keep_steps:
-            self._undo_count.add(self._call.store, (job.id for job in batch if job.row and may_be_in_flow(job.row)))
 
-    def _unreported(self, results: Mapping[bytes, Change]) -> list[Change]:
-        new = [result for job_id, result in results.items() if job_id not in self._reported]
-        if self._keep_steps:
-            self._reported.update(results)
-        return new
+def check_flows(run: ChangeRun, rows: Sequence[JobRow]) -> dict[bytes, str]:
+    """Return the jobs that a cancel must spare. Note what it does to the flows of the others.
+
+    That is a forecast, because a cancel spreads through a family of flows only as workers run them.
+    """
+    insights = run.store.insights
+    if undo_ids := [row.id for row in rows if not row.state.ended and is_undo(insights, row)]:
+        note_undoable_steps(
+            run.store, Effect.STEPS_KEPT, (job.undoes for job in insights.flows_by_id(undo_ids) if job.undoes)
+        )
+    # A job that was never claimed has no steps.
+    job_ids = {row.id for row in rows if row.epoch or options_of(row.options).flow is not None}
+    if not job_ids:
+        return {}
+    family = insights.family(job_ids, only_flows=True)
+    spared = job_ids & family.jobs_that_undo if spares_flows(run.request) else set[bytes]()
+    effect = Effect.FLOW_SPARED if spared else Effect.STEPS_KEPT if run.request.flows == "keep" else Effect.STEPS_UNDONE
+    note(effect, family.flows_to_undo)
+    note_undoable_steps(run.store, effect, family.flows_to_undo)
+    note(Effect.JOB_SPARED, spared)
+    if run.request.flows != "keep":  # That choice cancels the relatives itself, and reports each.
+        ended = family.jobs.keys() - (family.jobs_that_undo if spared else set[bytes]())
+        note(Effect.RELATIVE_ENDED, (ended | insights.unfinished_children(job_ids & ended)) - set(ids_of(rows)))
+    return dict.fromkeys(spared, "its flow has steps to undo")
+
+
+def cancel(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
+    if run.request.flows == "keep":
+        states = _cancel_keeping_steps(run, [row.id for row in rows if row.id not in run.reached])
+    else:
+        found = run.store.cancel_many(ids_of(rows), run.reason, run.by, run.request.grace_us)
+        states = {row.id: found[row.id] for row in rows}
+    if run.action_id:
+        current = run.store.insights.jobs_by_id(ids_of(rows))
+        return [_own_result(run, row, current.get(row.id), states.get(row.id)) for row in rows]
+    return [cancel_result(job_id, state) for job_id, state in states.items()]
+
+
+def purge(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
+    """Cancel jobs without stopping a running one, or waiting for a locked one."""
+    if run.request.flows == "keep":
+        return cancel(run, rows)
+    states = run.store.cancel_unlocked(ids_of(rows), run.reason)
+    note(Effect.LOCKED_SKIPPED, (row.id for row in rows if row.id not in states))
+    return [
+        outcome(row.id, states[row.id], PENDING_STATES, "cancelled", "it is {}")
+        if row.id in states
+        else refused(row.id, "another transaction has locked it", row.state)
+        for row in rows
+    ]
+
+
+def cancel_result(job_id: bytes, state: State | None) -> Change:
+    did = "asked to cancel" if state is State.RUNNING else "cancelled"
+    return outcome(job_id, state, UNFINISHED, did, "it has ended: {}")
+
+
+def _cancel_keeping_steps(run: ChangeRun, job_ids: list[bytes]) -> Mapping[bytes, State | None]:
+    """Cancel these jobs with their families. Return the previous state of each that the request had not reached yet."""
+    if len(job_ids) > 1 and len(run.store.insights.family(job_ids).jobs) > MAX_FAMILY_JOBS:
+        first = _cancel_keeping_steps(run, job_ids[: len(job_ids) // 2])
+        return {**first, **_cancel_keeping_steps(run, [job_id for job_id in job_ids if job_id not in run.reached])}
+    states = run.store.cancel_keeping_steps(job_ids, run.reason, run.by, run.request.grace_us) if job_ids else {}
+    new = {job_id: state for job_id, state in states.items() if job_id not in run.reached}
+    run.reached.update(new)
+    if run.action_id:
+        note(Effect.RELATIVE_ENDED, new.keys() - run.snapshots.keys())
+    return new
+
+
+def _own_result(run: ChangeRun, row: JobRow, current: JobRow | None, state: State | None) -> Change:
+    """Count a job as cancelled by this bulk action only if the job's reason names the action.
+
+    If two bulk actions both took credit for cancelling a job, undoing both would restore the job twice.
+    """
+    if current and any(run.reason in (text or "") for text in (current.error, current.cancel_asked)):
+        return cancel_result(row.id, State.READY)
+    result = cancel_result(row.id, state)
+    return refused(row.id, "it was already being cancelled", state) if result.done else result

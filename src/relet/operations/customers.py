@@ -15,7 +15,7 @@ from relet.formats.redact import redact
 from relet.formats.suggest import nearest
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk_actions, costs
-from relet.operations.bulk_changes import BulkRequest
+from relet.operations.change_run import ChangeRequest
 from relet.operations.matching import PAGE_SIZE, PENDING_STATES, JobQuery, build_matcher, scan_jobs
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
@@ -242,7 +242,7 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldChange:
     # Postpone the customer's existing jobs now, or workers would claim each one just to postpone it.
     # Those claims would use up concurrency and rate limits that other customers share.
     bulk_actions.begin(
-        call, BulkRequest("hold", _customer_query(name, value), note=params.reason, hold=hold_name(name, value))
+        call, ChangeRequest("hold", _customer_query(name, value), note=params.reason, hold=hold_name(name, value))
     )
     return HoldChange(**asdict(info), jobs=jobs, more=more, suggestion=suggestion)
 

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from functools import partial
 from typing import Any
 from uuid import UUID
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
-from relet.formats.ids import as_uuid, id_or_none, id_text
+from relet.formats.duration import to_us
+from relet.formats.ids import as_uuid, id_or_none
 from relet.formats.moment import from_at, from_at_or_none
 from relet.formats.suggest import find_task
 from relet.job.state import State
 from relet.job.steps import PUBLISHED_NAME, checked_name
-from relet.operations import bulk
-from relet.operations.bulk import Changes
-from relet.operations.cancels import CANCEL, Cancellation, Cancellations, Canceller, count_flows_to_undo
+from relet.operations.bulk import Cancellations, Changes
+from relet.operations.cancels import choice_of, require_choice
+from relet.operations.direct_changes import change_matching, change_one, run_for_many, run_for_one
 from relet.operations.matching import (
     JobQuery,
     Page,
@@ -29,23 +29,16 @@ from relet.operations.matching import (
     scan_states,
 )
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
-from relet.operations.selection import (
-    ManyJobs,
-    OneJob,
-    SelectedJob,
-    StateRule,
-    change_one,
-    require_job,
-    select_jobs,
-)
+from relet.operations.selection import ManyJobs, OneJob, require_job
 from relet.operations.shown_values import newest_values, shown_value
 from relet.operations.streams import newest_parts
-from relet.records.formatting import parse_point_in_time
+from relet.records.formatting import parse_point_in_time, plural
 from relet.records.jobs import (
     AttemptInfo,
     BondInfo,
-    Change,
+    Cancellation,
     EnqueuedJob,
+    JobChange,
     JobInfo,
     LogEntry,
     StreamPart,
@@ -63,12 +56,6 @@ SCAN_TIME_LIMIT_US = SECOND
 LOG_LINES = 500
 
 
-DELETE = StateRule(
-    [State.SUCCEEDED, State.CANCELLED],
-    "deleted",
-    "it is {}: cancel it first",
-    {State.DEAD: "it is dead: delete its dead letter"},
-)
 SEARCH_WINDOW = 1_000
 MAX_SEARCH_RESULTS = 50
 """A search has no index, so it stops after a second or after finding this many jobs."""
@@ -279,22 +266,18 @@ class CancelJob(OneJob):
     """
 
 
-@act("jobs.cancel", "/jobs/{id}/cancel")
+@act("jobs.cancel", "/jobs/{id}/cancel", can_rehearse=True)
 def cancel(call: Invocation, params: CancelJob) -> Cancellation:
     """Cancel one job. A pending job is cancelled at once, and a running job within a second plus its grace period."""
-    canceller = Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps)
-    states: dict[bytes, State | None] = {}
-    flows_to_undo = 0
+    row = require_job(call.store, params.id)
+    flows = "keep" if params.keep_steps else ""
+    run = run_for_one(call, "cancel", row, note=params.reason, grace_us=_grace_us(call, params.grace), flows=flows)
+    result = change_one(call, run, row, Cancellation)
+    return replace(result, also_cancelled=len(run.reached - {row.id}))
 
-    def cancel_one(job_id: bytes) -> State | None:
-        nonlocal flows_to_undo
-        flows_to_undo = 0 if params.keep_steps else count_flows_to_undo(call.store, job_id)
-        states.update(canceller.cancel([job_id]))
-        return states.pop(job_id)
 
-    change = change_one(call, params.id, CANCEL, cancel_one)
-    call.audit.done = change.done + len(states)
-    return Cancellation(*astuple(change), flows_to_undo=flows_to_undo, also_cancelled=len(states))
+def _grace_us(call: Invocation, grace: str | float | None) -> int:
+    return call.app.settings.cancel_grace_us if grace is None else to_us(grace, name="grace")
 
 
 class CancelJobs(ManyJobs):
@@ -307,18 +290,32 @@ class CancelJobs(ManyJobs):
 
     Jobs from `flow.start` go on, and an undo that is already due still runs.
     """
+    undo_steps: bool | None = None
+    """Also cancel the matching flows that have steps to undo, and reverse those steps."""
+    spare_flows: bool | None = None
+    """Leave those flows alone, without an error."""
 
 
 @act("jobs.cancel-matching", "/jobs/cancel")
 def cancel_many(call: Invocation, params: CancelJobs) -> Cancellations:
-    """Cancel unfinished jobs, selected by filters or ids. With `dry_run`, only count them."""
-    return Canceller(call, params.reason, params.grace, keep_steps=params.keep_steps).cancel_selected(params)
+    """Cancel unfinished jobs, selected by filters or ids. With `dry_run`, only tell what that would do.
+
+    Filters other than `unique` spare the flows that have steps to undo, and the jobs that those wait for. The request
+    then fails after cancelling the rest, unless it has `undo_steps`, `keep_steps` or `spare_flows`.
+    """
+    grace_us = _grace_us(call, params.grace)
+    run = run_for_many(call, "cancel", params, note=params.reason, grace_us=grace_us, flows=choice_of(params))
+    result = change_matching(call, run, params, Cancellations)
+    if not params.dry_run:
+        require_choice(call, run.request, f"Cancelled {plural(result.done, 'other job')}.")
+    return result
 
 
-@act("jobs.delete", "/jobs/{id}", method="DELETE")
-def delete(call: Invocation, params: OneJob) -> Change:
+@act("jobs.delete", "/jobs/{id}", method="DELETE", can_rehearse=True)
+def delete(call: Invocation, params: OneJob) -> JobChange:
     """Delete a job that succeeded or was cancelled, with its history."""
-    result = change_one(call, params.id, DELETE, partial(call.store.delete_job, for_good=True))
+    row = require_job(call.store, params.id)
+    result = change_one(call, run_for_one(call, "delete", row), row)
     if not result.done:
         raise Refused(f"Job {result.id} was not deleted: {result.why}.")
     return result
@@ -326,20 +323,8 @@ def delete(call: Invocation, params: OneJob) -> Change:
 
 @act("jobs.delete-matching", "/jobs/delete")
 def delete_many(call: Invocation, params: ManyJobs) -> Changes:
-    """Delete succeeded or cancelled jobs, selected by filters or ids. With `dry_run`, only count them."""
-
-    def delete_one(job_id: bytes) -> Change:
-        return bulk.try_change(
-            id_text(job_id), lambda: DELETE.result(job_id, call.store.delete_job(job_id, for_good=True))
-        )
-
-    def delete_batch(batch: list[SelectedJob]) -> Iterator[Change]:
-        deleted = call.store.delete_many_finished([job.id for job in batch], for_good=True)
-        # If the batch delete skipped a job, try to delete that job alone to find out why.
-        return (DELETE.result(job.id, deleted[job.id]) if job.id in deleted else delete_one(job.id) for job in batch)
-
-    selected = select_jobs(call, params, DELETE)
-    return bulk.apply_in_batches(call, selected, delete_batch, DELETE.preview, dry_run=params.dry_run)
+    """Delete succeeded or cancelled jobs, selected by filters or ids. With `dry_run`, only tell what that would do."""
+    return change_matching(call, run_for_many(call, "delete", params), params)
 
 
 class SearchJobs(JobQuery, kw_only=True):

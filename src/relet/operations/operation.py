@@ -8,7 +8,7 @@ actions to the audit log.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
@@ -17,8 +17,10 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import NotFound
+from relet.operations.confirmed import Confirmed
 from relet.operations.not_found import look_up
 from relet.operations.visitor import Role, Visitor
+from relet.store.db.ledger import Ledger
 from relet.store.port.page import MAX_PAGE_SIZE
 
 if TYPE_CHECKING:
@@ -148,8 +150,10 @@ class Invocation(msgspec.Struct):
     """
     on_progress: Callable[[int, int], object] | None = None
     """A callback for long searches and changes. It gets the numbers of jobs searched and changed since its last call."""
-    confirmed_ids: Container[str] | None = None
-    """The ids that the user has confirmed. If this is set, an action on many items changes only these."""
+    confirmed: Confirmed | None = None
+    """The jobs that a preview has shown to the user. If this is set, an action on many jobs changes only these."""
+    ledger: Ledger = msgspec.field(default_factory=Ledger)
+    """The notes on what the action does besides its plain change."""
     loaded: Callable[[], Mapping[str, Any]] | None = None
     """A function that returns only the tasks that are already imported, or None outside the CLI.
 
@@ -171,7 +175,7 @@ class Invocation(msgspec.Struct):
 
         The next use of `store` may get another connection, so do not keep one of its attributes across this call.
         """
-        if self.release_store is not None:
+        if self.release_store is not None and not self.ledger.is_rehearsal:
             self.release_store()
 
     def report_progress(self, *, searched: int = 0, changed: int = 0) -> None:
@@ -184,9 +188,12 @@ class Invocation(msgspec.Struct):
         """Enqueue a job by task name."""
         return self.without_connection(lambda: self.app.enqueue_by_name(task, args, **options))
 
-    def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
-        """Enqueue jobs that are already built."""
-        return self.without_connection(lambda: self.app._enqueue_built_jobs(jobs))
+    def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[tuple[bytes, bool]]:
+        """Enqueue jobs that are already built. Return the id of each stored job, and whether it was created."""
+        if self.ledger.is_rehearsal:  # The app would call its enqueue hooks, and in inline mode run the jobs.
+            return self.store.enqueue(jobs)
+        handles = self.without_connection(lambda: self.app._enqueue_built_jobs(jobs))
+        return [(job.id.bytes, job.created) for job in handles]
 
     def without_connection(self, action: Callable[[], T]) -> T:
         """Call `action()`, and release the app's shared database connection during the call.
@@ -250,6 +257,8 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     """Whether the action is idempotent: a second call with the same `Invocation.job_id` changes nothing."""
     shared: bool = False
     """Whether the server may cache the result for a second, because it is expensive and the same for all callers."""
+    can_rehearse: bool = False
+    """Whether the action changes nothing but the store, in a time that is short enough for one transaction."""
 
     @property
     def input_type(self) -> type[Input]:
@@ -323,9 +332,10 @@ def act(
     role: Role = Role.OPERATOR,
     status: int = 200,
     repeatable: bool = False,
+    can_rehearse: bool = False,
 ) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
     """Decorate a function as an operation that changes something, and is audited."""
-    return lambda run: Operation(name, method, path, role, run, status, repeatable)
+    return lambda run: Operation(name, method, path, role, run, status, repeatable, can_rehearse=can_rehearse)
 
 
 @cache

@@ -12,6 +12,8 @@ from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
 from relet.formats.moment import MAX_PLAIN_SECONDS, to_at
+from relet.logs import get_logger
+from relet.operations.effects import describe
 from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocation, Operation
 from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor
@@ -126,7 +128,11 @@ def _invoke(
         visitor = Visitor(app._audit_user(by), Role.ADMIN, "python")
         new_job_id = app.ids.job() if job_id is None else job_id.bytes
         call = Invocation(app, cast("Store", store), visitor, new_job_id, release_store=store.release, on_item=each)
-        return perform(call, operation, convert_input(values, operation.input_type)), call.audit
+        result = perform(call, operation, convert_input(values, operation.input_type))
+    # A result is easy to miss in Python, and is often only a number.
+    for sentence in describe(call.ledger, only_omissions=not values.get("dry_run")) if operation.changes else ():
+        get_logger("relet").warning("%s: %s", operation.name, sentence)
+    return result, call.audit
 
 
 def _to_input_value(name: str, value: Any) -> Any:

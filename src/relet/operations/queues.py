@@ -2,27 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from collections.abc import Callable
 
 from relet.formats.field_errors import checking_field
+from relet.formats.moment import time_text
 from relet.formats.names import queue_name
-from relet.job.state import State
-from relet.operations import bulk
-from relet.operations.cancels import UndoCount
-from relet.operations.matching import up_to, windows
+from relet.operations.bulk import Changes
+from relet.operations.cancels import choice_of, require_choice
+from relet.operations.change_run import ChangeRequest, ChangeRun
+from relet.operations.direct_changes import change_many
+from relet.operations.effects import count, with_effects
+from relet.operations.matching import PENDING_STATES, JobQuery, up_to
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
-from relet.operations.webhook_queue import is_shared_with_deliveries, without_deliveries
+from relet.operations.selection import matching_jobs
+from relet.operations.webhook_queue import OTHER_TASKS
 from relet.records.formatting import parse_future_time, parse_past_time, plural
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.rules.limits.limits import QueueRule, max_wait_of, tenant_of, weight_of
 from relet.rules.webhooks import webhook
-from relet.store.port.page import Window
+from relet.store.db.ledger import Effect
 from relet.store.port.store import Store
-
-PURGE_BATCH_SIZE = 1_000
 
 
 class OneQueue(Input):
@@ -148,6 +149,12 @@ class PurgeQueue(OneQueue):
     """Spare the jobs that were enqueued after this time. The default is the start of the purge."""
     spare_deliveries: bool = False
     """Spare Relet's own deliveries in the queue `webhooks` even if none of your jobs use that queue."""
+    undo_steps: bool | None = None
+    """Also cancel the flows that have steps to undo, and reverse those steps."""
+    keep_steps: bool | None = None
+    """Also cancel those flows, with every flow above them and their child jobs at any depth, but keep their steps."""
+    spare_flows: bool | None = None
+    """Leave those flows alone, without an error."""
 
 
 class Purged(Record, frozen=True):
@@ -157,66 +164,49 @@ class Purged(Record, frozen=True):
     purged: int
     skipped: int = 0
     """The jobs that were not cancelled, because another transaction had locked them. Purge again to cancel them."""
-    flows_to_undo: int | None = None
-    """With `dry_run`, the number of flows whose finished steps the purge can undo."""
+    flows_to_undo: int = 0
+    """The number of flows whose finished steps the purge can undo."""
+    more: bool = False
+    """Whether a dry run ran out of time, so that the purge would cancel more jobs."""
+    effects: tuple[str, ...] = ()
+    """Sentences on what the purge does besides cancelling these jobs, such as cancelling their dependents."""
 
 
 @act("queues.purge", "/queues/{name}/purge")
 def purge(call: Invocation, params: PurgeQueue) -> Purged:
-    """Cancel all jobs of a queue that are not running. With `dry_run`, only count them.
+    """Cancel all jobs of a queue that are not running. With `dry_run`, only tell what that would do.
 
-    Jobs that are enqueued during the purge are spared.
+    Jobs that are enqueued during the purge are spared. So are flows that have steps to undo, and the jobs that those
+    wait for. The request then fails after cancelling the rest, unless it has `undo_steps`, `keep_steps` or `spare_flows`.
     """
     name = queue_name(params.name)
     now = call.store.now()
-    created_before = up_to(parse_past_time(params.as_of, now, name="as_of") or now)
-    spares_deliveries = name == webhook.QUEUE and (params.spare_deliveries or is_shared_with_deliveries(call, name))
-    if params.dry_run:
-        flows_to_undo = count_flows_to_undo_by_purge(call.store, [name], created_before)
-        row = call.store.insights.queue(name, CAP)
-        row = without_deliveries(call.store, row) if spares_deliveries else row
-        return Purged(name, row.ready + row.scheduled + row.waiting, flows_to_undo=flows_to_undo)
-    spared_task = webhook.TASK if spares_deliveries else ""
+    until = time_text(up_to(parse_past_time(params.as_of, now, name="as_of") or now))
+    search = OTHER_TASKS if name == webhook.QUEUE and params.spare_deliveries else None
+    request = ChangeRequest(
+        "purge",
+        JobQuery(queue=name, until=until, search=search),
+        note=f"queue {name} purged by {call.by}",
+        grace_us=call.app.settings.cancel_grace_us,
+        flows=choice_of(params),
+    )
+    run = ChangeRun.direct(call, request)
+    if not params.dry_run:
+        call.time_limit_us = None
     purged = 0
-    with bulk.counting(call) as count:
-        # A job can move to a state that was already purged, so repeat until only locked jobs are left.
-        while True:
-            before_pass = purged
-            for more in _purge_once(call, name, created_before, spared_task):
-                purged += more
-                count(more)
-            parts = _purge_windows(call.store)
-            left = sum(call.store.count_unpurged(name, part, created_before, spared_task) for part in parts)
-            if not left or purged == before_pass:
-                return Purged(name, purged, skipped=left)
-
-
-def describe_skipped(count: int) -> str:
-    """Return the warning for a purge that has skipped `count` jobs."""
-    return f"Skipped {plural(count, 'job')} that another transaction has locked. Purge again when it has ended."
-
-
-def count_flows_to_undo_by_purge(store: Store, names: Iterable[str], created_before: int) -> int:
-    """Return the number of flows that purging these queues can undo. A flow with jobs in several queues counts once."""
-    count = UndoCount()
-    for name in names:
-        for window in _purge_windows(store):
-            for part in bulk.in_parts(store.unpurged_flow_jobs(name, window, created_before)):
-                count.add(store, part.items)
-    return count.total
-
-
-def _purge_windows(store: Store) -> Iterator[Window]:
-    ready = Window(State.READY, None, None, PURGE_BATCH_SIZE)
-    return chain(windows(store, State.WAITING), windows(store, State.SCHEDULED), [ready])
-
-
-def _purge_once(call: Invocation, name: str, created_before: int, spared_task: str) -> Iterator[int]:
-    """Purge the queue's jobs in each state, and yield the number that each transaction has cancelled."""
-    for window in _purge_windows(call.store):
-        while more := call.store.purge_queue(name, call.by, PURGE_BATCH_SIZE, window, created_before, spared_task):
-            yield more
-            call.report_progress(changed=more)
+    # A job can move to a state that was already searched, so repeat until a pass cancels nothing.
+    while True:
+        call.ledger.refusals.clear()
+        call.ledger.jobs[Effect.LOCKED_SKIPPED].clear()
+        matches = matching_jobs(call, request.query, PENDING_STATES, None)
+        result = change_many(call, run, matches, Changes, dry_run=params.dry_run)
+        purged += result.matched - result.skipped
+        if not result.done:
+            break
+    if not params.dry_run:
+        require_choice(call, request, f"Cancelled {plural(purged, 'other job')}.")
+    skipped = count(call.ledger, Effect.LOCKED_SKIPPED)
+    return with_effects(Purged, call.ledger, queue=name, purged=purged, skipped=skipped, more=result.more)
 
 
 class ShareList(Record, frozen=True):

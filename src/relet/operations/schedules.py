@@ -122,6 +122,8 @@ class BackfillOne(OneSchedule):
     end: str
     limit: Annotated[int, msgspec.Meta(ge=0, le=MAX_BACKFILL_RUNS)] = 500
     dry_run: bool = False
+    force: bool | None = None
+    """Also create runs for due times that are older than the history, although they may have had one."""
 
 
 class PutSchedule(OneSchedule):
@@ -242,7 +244,9 @@ class ScheduleOperations:
             return Operation(f"{noun}.{action}", "POST", f"{path}/{action}", Role.OPERATOR, run, **options)
 
         self.show: Operation[RoutineStatus] = make_query("show", self._show)
-        self.delete: Operation[RoutineStatus] = Operation(f"{noun}.delete", "DELETE", path, Role.OPERATOR, self._delete)
+        self.delete: Operation[RoutineStatus] = Operation(
+            f"{noun}.delete", "DELETE", path, Role.OPERATOR, self._delete, can_rehearse=True
+        )
         self.why: Operation[WhySchedule] = make_query("why", self._why, "/why")
         self.history: Operation[FiringPage] = make_query("history", self._history, "/history")
         self.upcoming: Operation[DueTimes] = make_query("upcoming", self._upcoming, "/upcoming")
@@ -354,14 +358,14 @@ class ScheduleOperations:
         return call.change_existing(lambda: self._show(call, params), lambda: change(call.store, name))
 
     def _delete(self, call: Invocation, params: OneSchedule) -> RoutineStatus:
-        """Delete a routine or schedule with its history.
+        """Delete a routine or schedule with its history, and cancel its runs that have not begun or wait for a retry.
 
         If it is declared in code, it is created again when a worker next starts.
         """
         # Repeating the deletion of a renamed routine must not delete its successor, which has the same function.
         if (name := self.row(call, params.name).definition.name) != params.name:
             raise Missing(self.kind.value, params.name, [name])
-        return call.remove(lambda: self._show(call, params), lambda: call.store.delete_schedule(name))
+        return call.remove(lambda: self._show(call, params), lambda: call.store.delete_schedule(name, call.by))
 
     def _backfill(self, call: Invocation, params: BackfillOne) -> Backfill:
         """Create the runs that a schedule missed in a past period. With `dry_run`, only list their due times."""
@@ -369,6 +373,7 @@ class ScheduleOperations:
         end_at = _parse_time(call, params.end, "end")
         name = self.row(call, params.name).definition.name
         result = Backfill((), (), 0, from_at(start_at), name)
+        keep_us = None if params.force else call.store.longest_retention(call.app.settings.keep_finished_us).finished_us
         begun = call.app.clock.steady()
         with bulk.counting(call) as count:
             while result.next_at is not None and (left := params.limit - len(result.due_times)) > 0:
@@ -377,9 +382,9 @@ class ScheduleOperations:
                 at = to_at(result.next_at, name="next")
                 store = call.store
                 if params.dry_run:
-                    result += store.preview_backfill(name, at, end_at, left)
+                    result += store.preview_backfill(name, at, end_at, left, keep_us)
                 else:
-                    more = store.backfill_schedule(name, at, end_at, call.by, call.app.ids.jobs, left)
+                    more = store.backfill_schedule(name, at, end_at, call.by, call.app.ids.jobs, left, keep_us)
                     result += more
                     count(len(more.fired))
                 call.yield_connection()

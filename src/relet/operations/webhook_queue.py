@@ -12,7 +12,7 @@ from relet.rules.webhooks.webhook import QUEUE, TASK
 from relet.store.port.rows import JobRow, QueueRow
 from relet.store.port.store import Store
 
-_OTHER_TASKS = f"-task:{TASK}"
+OTHER_TASKS = f"-task:{TASK}"
 
 
 def is_shared_with_deliveries(call: Invocation, queue: str | None) -> bool:
@@ -27,7 +27,7 @@ def is_shared_with_deliveries(call: Invocation, queue: str | None) -> bool:
     return (
         any(task._spec.queue == QUEUE for task in call.app.tasks.values())
         or any(row.queue == QUEUE and row.task != TASK for row in store.insights.run_stats_totals())
-        or any(_jobs_in_queue(store, _OTHER_TASKS, [state for state in State if state is not State.SUCCEEDED]))
+        or any(_jobs_in_queue(store, OTHER_TASKS, [state for state in State if state is not State.SUCCEEDED]))
     )
 
 
@@ -36,7 +36,7 @@ def search_sparing_deliveries(call: Invocation, query: JobQuery) -> str | None:
     asks_for_them = query.task or required_value(query, "task") or query.internal is not None
     if asks_for_them or not is_shared_with_deliveries(call, query.queue or required_value(query, "queue")):
         return query.search
-    return f"{_OTHER_TASKS} {query.search or ''}".rstrip()
+    return f"{OTHER_TASKS} {query.search or ''}".rstrip()
 
 
 def without_deliveries(store: Store, row: QueueRow) -> QueueRow:

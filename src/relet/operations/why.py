@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shlex import quote
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.workers import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
-from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_kept_child, advice_for_undo
+from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_undo
 from relet.rules.why.jobs import JobSituation, advise_outage_policy, explain
 from relet.store.flows.waits import closed_breakers
 from relet.store.port.rows import JobRow
@@ -41,11 +42,7 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     situation = replace(situation, worker_kind=advice.kind_for(row.task, row), store=call.app.settings.whole_url)
     if row.state is State.DEAD:
         insights = call.store.insights
-        dead_advice = (
-            _advice_after_interruption(insights, row)
-            or _advice_after_undo(insights, row.id)
-            or _advice_for_unused_child(insights, row)
-        )
+        dead_advice = _advice_after_interruption(insights, row) or _advice_on_obstacles(insights, row)
         situation = replace(situation, dead_advice=dead_advice)
     sentences = _explain_job(call.store.insights, situation) + _advice_for_step_in_outage(call.store.insights, row)
     return WhyJob(UUID(bytes=row.id), row.state, sentences)
@@ -76,26 +73,23 @@ def _advice_after_interruption(insights: Insights, row: JobRow) -> str:
     return advice_for_child(id_text(row.id), id_text(parent.job_id), is_given_up=is_given_up)
 
 
-def _advice_after_undo(insights: Insights, job_id: bytes) -> str:
-    """Return the advice for an undone flow whose child with `at_most_once` has succeeded for good, or else ""."""
-    flow = insights.flow(job_id)
-    if flow is None or not flow.released:
-        return ""
-    kept = [row for row in insights.steps(job_id) if row.round == flow.round and row.has_succeeded and not row.undo]
-    histories = insights.run_histories([row.child_id for row in kept if row.child_id])
-    child_id = next((child_id for child_id, history in histories.items() if history.options.at_most_once), None)
-    return "" if child_id is None else advice_for_kept_child(id_text(job_id), id_text(child_id))
-
-
-def _advice_for_unused_child(insights: Insights, row: JobRow) -> str:
-    """Return the advice for a child job that cannot be retried because its flow has given it up, or else ""."""
-    flow_id = options_of(row.options).flow
-    if flow_id is None or not insights.obstacles(row).is_given_up:
-        return ""
-    return (
-        "It cannot be retried, because its flow was cancelled, undone or retried from an earlier step. Check the flow: "
-        f"relet why {id_text(bytes.fromhex(flow_id))}"
-    )
+def _advice_on_obstacles(insights: Insights, row: JobRow) -> str:
+    """Return the advice for a dead job whose plain retry would be refused because of its flow, or else ""."""
+    obstacles = insights.obstacles(row)
+    job_id = id_text(row.id)
+    if obstacles.is_undone:
+        return f"It cannot be retried after its undo. To run all its steps a second time: relet jobs again {job_id}"
+    if late := obstacles.late_step:
+        return (
+            f"It ran {one_line(late.label)} after its failure, which may have reversed an earlier step. So choose the "
+            f"step from which it runs again, for example: relet dead retry {job_id} --from {quote(one_line(late.failed_label))}"
+        )
+    if obstacles.is_given_up:
+        return (
+            "It cannot be retried, because its flow was cancelled, undone or retried from an earlier step. Check the "
+            f"flow: relet why {id_text(bytes.fromhex(options_of(row.options).flow or ''))}"
+        )
+    return ""
 
 
 def _explain_job(insights: Insights, job: JobSituation) -> list[str]:

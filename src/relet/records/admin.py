@@ -60,6 +60,10 @@ class BulkPreview(Record, frozen=True):
     """How many of the matches would repeat such a job, because the request names them."""
     flows_to_undo: int = 0
     """For a cancellation, the number of flows whose finished steps it can undo."""
+    skipped: int = 0
+    """How many of the matches would not be changed, for any reason."""
+    effects: tuple[str, ...] = ()
+    """Sentences on what the action would do besides that change, and on what its undo could not reverse."""
 
 
 class BulkJob(Record, frozen=True):

@@ -307,6 +307,29 @@ class Change(Record, frozen=True):
     """Why the requested change, such as a cancellation, was not made. Empty if it was made."""
 
 
+class JobChange(Change, frozen=True):
+    """The result of an action on one job."""
+
+    effects: tuple[str, ...]
+    """Sentences on what the action does besides that change, such as cancelling dependent jobs."""
+
+
+class Cancellation(JobChange, frozen=True):
+    """The result of cancelling one job."""
+
+    flows_to_undo: int = 0
+    """The number of flows whose finished steps this can undo."""
+    also_cancelled: int = 0
+    """With `keep_steps`, the number of other jobs that were cancelled, because they belong to the same flows."""
+
+
+class Retried(JobChange, frozen=True):
+    """The result of retrying one dead job."""
+
+    still_cancelled: int
+    """The number of jobs that depend on the retried job, and stay cancelled."""
+
+
 class WhyJob(Record, frozen=True):
     """An explanation of why a job is not running, or how it finished, as `relet jobs why` prints it."""
 

@@ -11,22 +11,26 @@ from functools import partial
 from hashlib import sha256
 
 import msgspec
+from msgspec.structs import asdict
 
 from relet.errors import OutcomeUnknown, StoreError
 from relet.formats.redact import redact_json
 from relet.operations.bulk_steps import step_any
-from relet.operations.matching import JobQuery
+from relet.operations.confirmed import Confirmed
 from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.perform import check_permission
 from relet.operations.perform import perform as run_audited
+from relet.operations.perform import rehearse as run_rehearsed
 from relet.operations.visitor import Visitor
 from relet.records.record import to_output
 from relet.runtime.clock import SECOND
+from relet.store.db.ledger import Ledger
 from relet.store.port.store import Store
 from relet.web.problem import HttpProblem, invalid
 from relet.web.request_pool import RequestPool
 
 KEY_CHARS = 255
+_OPTIONAL_IN_HASH = ("retrying", "undo_steps", "keep_steps", "spare_flows", "force")
 
 BULK_TIME_BUDGET_US = 20 * SECOND
 """How long one request may work on a bulk change of jobs. If jobs are left, another request has to continue."""
@@ -46,11 +50,14 @@ async def perform(
     reason: str = "",
     key: str = "",
     job_id: bytes = b"",
+    ledger: Ledger | None = None,
+    confirmed: Confirmed | None = None,
 ) -> tuple[int, bytes]:
     """Run an API operation, and return the HTTP status and the JSON body of its result.
 
     `key` is the request's idempotency key, if any. If the same user repeats a request with that key, the operation does
     not run again, and the first response is returned. `job_id` chooses the id of a job that the operation creates.
+    `ledger` and `confirmed` are as in `Invocation`.
 
     Raises HttpProblem, and any error of the operation.
     """
@@ -59,7 +66,15 @@ async def perform(
 
     def work(store: Store) -> tuple[int, bytes]:
         def run(new_job_id: bytes) -> bytes:
-            call = Invocation(pool.app, store, visitor, new_job_id, BULK_TIME_BUDGET_US)
+            call = Invocation(
+                pool.app,
+                store,
+                visitor,
+                new_job_id,
+                BULK_TIME_BUDGET_US,
+                confirmed=confirmed,
+                ledger=ledger or Ledger(),
+            )
             subject = "" if operation.changes else operation.subject(params) or operation.name
             with pool.decrypting.for_visitor(store, visitor, subject, {operation.name: params}):
                 return msgspec.json.encode(to_output(run_audited(call, operation, params, reason)))
@@ -85,6 +100,19 @@ async def perform(
         return await pool.run_shared(
             (operation.name, msgspec.json.encode(params), pool.decrypting.cache_scope(visitor)), work
         )
+    return await pool.run(work)
+
+
+async def rehearse(pool: RequestPool, operation: AnyOperation, visitor: Visitor, params: Input) -> Ledger:
+    """Run an action and roll it back. Return the notes on what it would do, or raise the error that it would raise."""
+    check_permission(operation, visitor)
+
+    def work(store: Store) -> Ledger:
+        call = Invocation(pool.app, store, visitor, pool.app.ids.job())
+        with pool.decrypting.for_visitor(store, visitor, "", {operation.name: params}):
+            run_rehearsed(call, operation, params)
+        return call.ledger
+
     return await pool.run(work)
 
 
@@ -121,10 +149,11 @@ def _run_idempotently(
         raise invalid(f"The Idempotency-Key is longer than {KEY_CHARS} characters, or not printable. Nothing was done.")
     scope = f"{visitor.via}:{visitor.name}"
     # The hash is a stored format, which a repeated request must match during a deploy. It has numbers as floats, and
-    # leaves out the filter `retrying` if that is not set.
-    fields = msgspec.json.encode(params, order="sorted", enc_hook=float)
-    if isinstance(params, JobQuery):
-        fields = fields.replace(b'"retrying":null,', b"")
+    # leaves out some fields if they are not set.
+    values = {
+        name: value for name, value in asdict(params).items() if value is not None or name not in _OPTIONAL_IN_HASH
+    }
+    fields = msgspec.json.encode(values, order="sorted", enc_hook=float)
     request = sha256(operation.name.encode() + b"\0" + fields).hexdigest()
     row = store.begin_once(scope, key, request, job_id, 0 if operation.repeatable else KEY_LOCK_US)
     if row.request != request:

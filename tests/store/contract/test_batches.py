@@ -13,6 +13,7 @@ from relet.store.port.rows import BatchRow
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import IDS, Worker, decide, new, news, put, put_new
+from tests.support.purge import purge_queue
 
 CALLBACKS = {"complete": ParentEnd.END, "success": ParentEnd.SUCCESS, "failure": ParentEnd.FAILURE}
 
@@ -93,7 +94,7 @@ def test_the_failure_callback_becomes_ready_as_soon_as_one_job_of_a_batch_fails(
 def test_a_batch_with_cancelled_jobs_does_not_run_its_success_callback(store: Store):
     batch, callbacks, (first, second) = start_batch(store, news(2))
     store.cancel(first, "", "ann", 0)
-    store.purge_queue("default", "ann", 1)
+    purge_queue(store, "default", "ann", 1)
 
     assert store.insights.job(second)
     assert counts(store, batch) == (2, 0, 0, 0, 2)

@@ -13,6 +13,7 @@ from relet.job.state import State
 from relet.store.port.store import Store
 from tests.store.beds import Bed
 from tests.store.helpers import Worker, decide, ids, new, put, put_new
+from tests.support.purge import purge_queue
 
 
 def after(*parents: bytes, need: ParentEnd = ParentEnd.SUCCESS, hold: bool = False, **fields: object) -> NewJob:
@@ -244,7 +245,7 @@ def _cancel_released(store: Store, bed: Bed, parent: bytes) -> None:
 
 
 def _purge(store: Store, bed: Bed, parent: bytes) -> None:
-    store.purge_queue("parents", "ann", 10)
+    purge_queue(store, "parents", "ann", 10)
 
 
 def _poison(store: Store, bed: Bed, parent: bytes) -> None:
@@ -409,7 +410,7 @@ def test_purge_cancels_waiting_jobs_and_their_children(store: Store):
     grandchild = after(child.id)
     put(store, child, grandchild)
 
-    assert store.purge_queue("purged", "ann", 10) == 1
+    assert purge_queue(store, "purged", "ann", 10) == 1
     assert [state_of(store, job.id) for job in (child, grandchild)] == [State.CANCELLED, State.CANCELLED]
 
 

@@ -18,6 +18,7 @@ from tests.store.beds import Bed
 from tests.store.contract.test_dependencies import state_of
 from tests.store.helpers import Worker, decide, ids, new, put
 from tests.store.invariants import check_invariants
+from tests.support.purge import purge_queue
 
 MINUTE = 60 * SECOND
 
@@ -231,7 +232,7 @@ def test_cancelled_job_no_longer_counts_against_its_concurrency_limit(store: Sto
 def test_purging_a_queue_frees_the_concurrency_slots_of_its_jobs(store: Store):
     limit(store, concurrency=2)
     put(store, *limited_jobs(5))
-    assert store.purge_queue("default", "ann", 100) == 5
+    assert purge_queue(store, "default", "ann", 100) == 5
     after = limited_jobs(2)
     put(store, *after)
     assert states(store, after) == "rr"

@@ -15,6 +15,7 @@ from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from tests.store.beds import Bed
 from tests.store.helpers import LEASE_US, Worker, new, news, put, put_new
+from tests.support.purge import purge_queue
 
 NO_EVENTS: Mapping[str, int] = {}
 
@@ -186,7 +187,7 @@ def test_jobs_cancelled_before_they_start_are_counted_once_in_the_stats(store: S
     put(store, newer)
     for job in (ready, late, parent):
         store.cancel(job.id, "not needed", "ann", 0)
-    assert store.purge_queue("purged", "ann", 100) == 3
+    assert purge_queue(store, "purged", "ann", 100) == 3
 
     assert cancelled_and_dead(store) == {}
     assert store.count_ends(2) == 2

@@ -18,6 +18,7 @@ from relet.store.port.webhooks import DeliveryResult
 from tests.store.beds import BEGINNING, Bed
 from tests.store.contract.test_schedules import schedule
 from tests.store.helpers import IDS, Worker, decide, new, put
+from tests.support.purge import purge_queue
 
 SECRET = "whsec_" + "A" * 32
 PROBE = b"p" * 16
@@ -212,7 +213,7 @@ ACTIONS: dict[str, Callable[[TwinObjects], object]] = {
     "cancel": lambda two: two.store.cancel(two.jobs["one"], "no", "ann", 0),
     "prioritize": lambda two: two.store.prioritize(two.jobs["one"], 3),
     "snooze": lambda two: two.store.snooze(two.jobs["one"], BEGINNING + HOUR),
-    "purge": lambda two: two.store.purge_queue("one", "ann", 10),
+    "purge": lambda two: purge_queue(two.store, "one", "ann", 10),
     "retry": lambda two: two.store.retry_dead(two.dead["one"], None, "ann"),
     "resolve": lambda two: two.store.resolve_dead(two.dead["one"], True, "ann", "known"),
     "delete a dead letter": lambda two: two.store.delete_dead(two.dead["one"]),

@@ -14,6 +14,7 @@ from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import Worker, ids, new, news, put, put_new
+from tests.support.purge import purge_queue
 
 
 def state_of(store: Store, job_id: bytes) -> State:
@@ -250,7 +251,7 @@ def test_unique_key_is_freed_when_its_queued_job_is_cancelled(store: Store):
 
 def test_unique_key_is_freed_when_the_queue_is_purged(store: Store):
     put(store, new(unique="k"), new(unique="l", delay_us=SECOND))
-    store.purge_queue("default", "ann", 10)
+    purge_queue(store, "default", "ann", 10)
 
     assert all(answer.created for answer in store.enqueue([new(unique="k"), new(unique="l")]))
 

@@ -22,6 +22,7 @@ from relet.store.port.webhooks import DeliveryResult, DeliveryRow
 from relet.store.relational.webhooks import RESULT_UNKNOWN
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import IDS, LEASE_US, Worker, decide, new, put, put_new
+from tests.support.purge import purge_queue
 
 URL = "https://example.com/hook"
 SECRET = "whsec_" + "A" * 32
@@ -121,7 +122,7 @@ def test_cancelling_a_ready_scheduled_or_waiting_job_emits_a_cancelled_event(
 def test_purged_replaced_and_skipped_jobs_emit_cancelled_events(bed: Bed, store: Store) -> None:
     listen(store)
     put(store, new(queue="full"))
-    store.purge_queue("full", "ann", 10)
+    purge_queue(store, "full", "ann", 10)
     first = put(store, new(unique="k", delay_us=HOUR))[0]
     put(store, new(unique="k", delay_us=HOUR, on_conflict="replace"))
     parent = put_new(store)

@@ -15,6 +15,7 @@ from relet.store.port.values import JobProgress, JobUpdates, Lane, Reclaimed, Se
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import LEASE_US, Worker, decide, new
 from tests.store.interleavings.scenario import Scenario
+from tests.support.purge import purge_queue
 
 LANES = (Lane("default", -1),)
 
@@ -161,7 +162,7 @@ OPERATIONS: dict[str, Operation] = {
     "honour cancels": lambda stage, store: store.honour_cancels(10),
     "retry the dead": lambda stage, store: store.retry_dead(stage.dead.id, None, "bob"),
     "delete the dead": lambda stage, store: store.delete_dead(stage.dead.id),
-    "purge": lambda stage, store: store.purge_queue("default", "bob", 10),
+    "purge": lambda stage, store: purge_queue(store, "default", "bob", 10),
     "prune": lambda stage, store: store.prune(0, 0, 10).jobs,
     **{f"cancel the {name}": _cancel(name) for name in ("running", "held", "asked", "ready", "scheduled", "dead")},
     **{f"snooze the {name}": _snooze(name, 0) for name in ("ready", "scheduled")},

@@ -18,6 +18,7 @@ from tests.store.helpers import Worker, decide, new, put
 from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scenario import Scenario, faults, scenario_fixture
 from tests.store.interleavings.stepping import Stepper
+from tests.support.purge import purge_queue
 from tests.support.tiers import SCALE
 
 
@@ -80,7 +81,7 @@ OPERATIONS: dict[str, Callable[[KeyedLimitScenario, Store], object]] = {
     "promote": lambda _, store: store.promote(100),
     "cancel the first in line": lambda scene, store: store.cancel(scene.lined[0].id, "", "ann", 0),
     "cancel the late one": lambda scene, store: store.cancel(scene.late, "", "ann", 0),
-    "purge": lambda _, store: store.purge_queue("default", "ann", 100),
+    "purge": lambda _, store: purge_queue(store, "default", "ann", 100),
     "retry the dead": lambda scene, store: store.retry_dead(scene.dead, None, "ann"),
     "raise limit": lambda _, store: store.set_limit("a", QueueRule(3), "ann"),
     "lower limit": lambda _, store: store.set_limit("a", QueueRule(1), "ann"),

@@ -18,6 +18,7 @@ from tests.store.helpers import Worker, new, put_new
 from tests.store.interleavings.stepping import Act, Interruption, PostgresCompetingAction, Stepper, interleave
 from tests.store.invariants import check_invariants
 from tests.support.postgres import Databases
+from tests.support.purge import purge_queue
 
 pytestmark = pytest.mark.slow
 
@@ -79,7 +80,7 @@ def test_dead_letter_is_either_retried_or_deleted_when_a_retry_races_with_prunin
 
     def scene() -> tuple[Act, Act]:
         nonlocal current
-        store.purge_queue("default", "test", 100)
+        purge_queue(store, "default", "test", 100)
         current = bury(store)
         store.resolve_dead(current, True, "ann", "")
         bed.advance(1)
@@ -134,7 +135,7 @@ def test_retried_dead_job_is_not_cancelled_by_an_old_cancel_request(bed: Postgre
 
     def scene() -> tuple[Act, Act]:
         nonlocal current
-        store.purge_queue("default", "test", 100)
+        purge_queue(store, "default", "test", 100)
         current = bury(store, cancel=True)
         return (honour, retry) if first == "honour" else (retry, honour)
 
@@ -167,7 +168,7 @@ def test_repeated_enqueue_racing_with_the_job_itself_does_not_leak_the_unique_ke
     for place, mine, _ in race(bed, scene):
         assert mine == [Enqueued(job.id, True)], f"at statement {place}"
         if state(store, job.id) is State.READY:
-            store.purge_queue("default", "test", 100)
+            purge_queue(store, "default", "test", 100)
         assert bed.rows("select 1 from relet.unique_key") == [], f"at statement {place}"
 
 

@@ -16,6 +16,7 @@ from tests.store.contract.test_waits import run_all
 from tests.store.helpers import Worker, new, put_new
 from tests.store.interleavings.stepping import Act
 from tests.store.interleavings.test_late_retries import race
+from tests.support.purge import purge_queue
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +48,7 @@ def assert_released_by_its_last_parent(bed: PostgresBed, store: Store, scene: Ca
             worker.end(claim)
         assert state_of(store, waiting) is State.READY, f"interrupted before statement {place}"
         worker.end(worker.take())
-    store.purge_queue("default", "ann", 100)
+    purge_queue(store, "default", "ann", 100)
 
 
 def test_rerun_of_a_unique_job_still_starts_when_two_dependency_checks_race(

@@ -12,6 +12,7 @@ from relet.store.port.rows import QueueRow
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.helpers import IDS, Worker, ids, new, news, put, put_new
+from tests.support.purge import purge_queue
 
 
 def queue_row(store: Store, queue: str = "default") -> QueueRow:
@@ -93,7 +94,7 @@ def test_purge_cancels_only_pending_jobs_of_given_queue(bed: Bed, store: Store) 
     elsewhere = put(store, new(queue="b"), new(queue="b", delay_us=SECOND))
     running = put_new(store, "u")
     Worker(store, tasks=("u",)).take()
-    assert store.purge_queue("default", "ann", 100) == 6
+    assert purge_queue(store, "default", "ann", 100) == 6
     for job_id in (*waiting, *later):
         job = store.insights.job(job_id)
         assert job is not None
@@ -108,7 +109,7 @@ def test_purge_cancels_only_pending_jobs_of_given_queue(bed: Bed, store: Store) 
 
 def test_purge_cancels_at_most_the_given_number_of_jobs_per_call(store: Store) -> None:
     put(store, *news(3), new(delay_us=SECOND), new(delay_us=SECOND))
-    assert [store.purge_queue("default", "ann", 2) for _ in range(4)] == [2, 2, 1, 0]
+    assert [purge_queue(store, "default", "ann", 2) for _ in range(4)] == [2, 2, 1, 0]
 
 
 def test_purge_removes_cancel_requests_of_purged_jobs(bed: Bed, store: Store) -> None:
@@ -117,7 +118,7 @@ def test_purge_removes_cancel_requests_of_purged_jobs(bed: Bed, store: Store) ->
     claim = worker.take()
     store.cancel(job_id, "no", "ann", 0)
     worker.end(claim, Ended.RELEASE)
-    assert store.purge_queue("default", "ann", 10) == 1
+    assert purge_queue(store, "default", "ann", 10) == 1
     assert bed.rows("select * from relet.control") == []
 
 

@@ -20,6 +20,7 @@ from tests.store.beds import PostgresBed
 from tests.store.helpers import Worker, new, news, put, put_new
 from tests.store.invariants import check_invariants
 from tests.store.jobs.interleave import Operator, interleave
+from tests.support.purge import purge_queue
 
 MAX_STATEMENTS = 40
 
@@ -112,7 +113,7 @@ def _cancelled(bed: PostgresBed, other: Store) -> Scenario:
 
 
 def _purged(bed: PostgresBed, other: Store) -> Scenario:
-    return Scenario(put_new(other, unique="k"), lambda store: store.purge_queue("default", "bob", 10))
+    return Scenario(put_new(other, unique="k"), lambda store: purge_queue(store, "default", "bob", 10))
 
 
 def _enqueued_again(on_conflict: str, delay_us: int = 0) -> Callable[[PostgresBed, Store], Scenario]:
@@ -183,7 +184,7 @@ def _deleting(job_id: bytes) -> OperatorAction:
 
 
 def _purging(limit: int) -> OperatorAction:
-    return lambda store: store.purge_queue("default", "ann", limit)
+    return lambda store: purge_queue(store, "default", "ann", limit)
 
 
 def _putting(job: NewJob) -> Callable[[Store], object]:
@@ -198,10 +199,10 @@ def _clear(bed: PostgresBed, store: Store) -> None:
     """Cancel and prune all remaining jobs, then check that no unique key is left behind."""
     check_invariants(bed)
     store.honour_cancels(100)
-    store.purge_queue("default", "test", 100)
+    purge_queue(store, "default", "test", 100)
     for (session_id,) in bed.rows("select distinct session_id from relet.running"):
         store.reclaim(session_id, "test")
-    store.purge_queue("default", "test", 100)
+    purge_queue(store, "default", "test", 100)
     bed.advance(1)
     store.prune(0, 0, 100)
     assert bed.rows("select * from relet.unique_key") == []

@@ -5,6 +5,7 @@ from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.contract.test_batches import start_batch
 from tests.store.helpers import Worker, new, put_new
+from tests.support.purge import purge_queue
 from tests.support.units import DAY
 from tests.work.flows.queries import row, steps, undo_job
 from tests.work.flows.shop import Shop
@@ -20,7 +21,7 @@ def test_purging_a_queue_keeps_an_undo_job_that_is_waiting_to_be_retried(app: Ap
     assert row(app, undo_job(app, job)).state is State.SCHEDULED
     put_new(store, delay_us=DAY)
 
-    assert store.purge_queue("default", "ann", 10) == 1
+    assert purge_queue(store, "default", "ann", 10) == 1
 
     shop.breaks()
     t.run_until_idle(skip_ahead=True)

@@ -62,6 +62,11 @@ def task_name_of(task: AnyTask | str | None) -> str | None:
     return task.name if isinstance(task, Task) else task
 
 
+def flow_choice(undo_steps: bool, keep_steps: bool, spare_flows: bool) -> dict[str, bool]:
+    """Return the input fields that say what a cancel does to flows with steps to undo."""
+    return {"undo_steps": undo_steps, "keep_steps": keep_steps, "spare_flows": spare_flows}
+
+
 def reject_empty_filters(method: str, query: Mapping[str, object]) -> None:
     """Raise UsageError if a filter is None or empty.
 

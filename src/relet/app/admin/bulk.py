@@ -6,13 +6,13 @@ from datetime import datetime
 from typing import Unpack
 from uuid import UUID
 
-from relet.app.admin.base import AdminNamespace, reject_empty_filters
+from relet.app.admin.base import AdminNamespace, flow_choice, reject_empty_filters
 from relet.app.admin.jobs import JobConditions, filter_arguments
 from relet.formats.duration import Duration
 from relet.job.job import Priority
 from relet.operations import bulk_actions, customers, views
-from relet.operations.bulk_changes import BulkKindName
 from relet.operations.python import run_operation
+from relet.operations.verbs import BulkVerb
 from relet.records.admin import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView
 
 
@@ -22,24 +22,36 @@ class BulkActions(AdminNamespace):
     A change to many jobs at once is called a bulk action. You can follow its progress, and undo it afterwards.
     """
 
-    def preview(self, verb: BulkKindName, **query: Unpack[JobConditions]) -> BulkPreview:
-        """Show what a bulk action such as "cancel" would do, without changing any job.
+    def preview(
+        self,
+        verb: BulkVerb,
+        *,
+        dependents: bool = False,
+        undo_steps: bool = False,
+        keep_steps: bool = False,
+        **query: Unpack[JobConditions],
+    ) -> BulkPreview:
+        """Show what a bulk action such as "cancel" would do, without changing any job. The options are those of `start`.
 
-        The result has the number of jobs that the action would change, and three of them as examples.
+        The result has the number of matches, three examples, and sentences on the action's other `effects`.
         """
         reject_empty_filters("app.bulk", query)
+        options = {"dependents": dependents, "undo_steps": undo_steps, "keep_steps": keep_steps}
         return run_operation(
-            self._app, bulk_actions.preview, verb=verb, due="now", priority=0, **filter_arguments(query)
+            self._app, bulk_actions.preview, verb=verb, due="now", priority=0, **options, **filter_arguments(query)
         )
 
     def start(
         self,
-        verb: BulkKindName,
+        verb: BulkVerb,
         *,
         due: datetime | Duration | None = None,
         priority: Priority | None = None,
         note: str = "",
         dependents: bool = False,
+        undo_steps: bool = False,
+        keep_steps: bool = False,
+        spare_flows: bool = False,
         by: str = "",
         **query: Unpack[JobConditions],
     ) -> BulkAction:
@@ -51,6 +63,8 @@ class BulkActions(AdminNamespace):
         - `priority`: for "prioritize", the jobs' new priority.
         - `note`: the reason for the action.
         - `dependents`: for "retry", also restore the jobs that were cancelled because of the failures.
+        - `undo_steps`, `keep_steps`, `spare_flows`: for "cancel", what happens to flows with steps to undo, as in
+          `app.jobs.cancel`. Without a choice, the action spares such flows, and the call raises Refused.
 
         The call itself works on the jobs for up to a second, and then returns. If any jobs are left, the workers change
         them in the background.
@@ -67,6 +81,7 @@ class BulkActions(AdminNamespace):
             priority=priority,
             note=note,
             dependents=dependents,
+            **flow_choice(undo_steps, keep_steps, spare_flows),
             **filter_arguments(query),
         )
 
@@ -95,8 +110,8 @@ class BulkActions(AdminNamespace):
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Reverse the changes that a bulk action has made.
 
-        If the action cancelled jobs, they are enqueued again as new copies. If it deleted jobs, any flows among them
-        cannot be restored.
+        If the action cancelled jobs, they and their dependents are enqueued again as new copies. If it deleted jobs, any
+        flows among them cannot be restored.
 
         Raises NotFound if the bulk action does not exist, and Refused if the action was already undone.
         """

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from relet.app.admin.base import Handle, Handles
+from relet.app.admin.base import Handle, Handles, flow_choice
 from relet.formats.duration import Duration
 from relet.formats.names import queue_name
-from relet.logs import get_logger
 from relet.operations import queues
 from relet.operations.partial_update import KEPT, Kept, to_request_value
 from relet.operations.python import run_and_count, run_operation
@@ -111,15 +110,18 @@ class Queue(Handle):
         """
         return run_operation(self._app, queues.shares, name=self.name).shares
 
-    def purge(self, *, by: str = "") -> int:
+    def purge(
+        self, *, undo_steps: bool = False, keep_steps: bool = False, spare_flows: bool = False, by: str = ""
+    ) -> int:
         """Cancel all jobs that wait in the queue now, and return their number.
+
+        `undo_steps`, `keep_steps` and `spare_flows` choose what happens to flows with steps to undo, as in
+        `app.jobs.cancel`. Without a choice, the call spares such flows, cancels the rest, and raises Refused.
 
         A job that another transaction has locked is skipped. The logger `relet` then warns how many there were.
         """
-        result = run_operation(self._app, queues.purge, by, name=self.name)
-        if result.skipped:
-            get_logger("relet").warning("Queue %r: %s", self.name, queues.describe_skipped(result.skipped))
-        return result.purged
+        choice = flow_choice(undo_steps, keep_steps, spare_flows)
+        return run_operation(self._app, queues.purge, by, name=self.name, **choice).purged
 
     def status(self) -> QueueInfo:
         """Return the queue's job counts and settings."""

@@ -111,7 +111,14 @@ class RoutineHandle(Handle):
         return triggered_id
 
     def backfill(
-        self, start: datetime, end: datetime, *, limit: int = 1_000, by: str = "", dry_run: bool = False
+        self,
+        start: datetime,
+        end: datetime,
+        *,
+        limit: int = 1_000,
+        by: str = "",
+        dry_run: bool = False,
+        force: bool = False,
     ) -> Backfill:
         """Create the runs that this periodic task missed in a past period.
 
@@ -119,15 +126,17 @@ class RoutineHandle(Handle):
         - `end`: the end of the period, which is not included.
         - `limit`: the most runs to create, 1,000 by default.
         - `dry_run`: if True, only list the scheduled times, and create nothing.
+        - `force`: if True, also create runs for times that are older than the history.
 
         The jobs that a backfill creates run one at a time, unless the periodic task has the option `overlap="allow"`.
         A scheduled time that already has a run in the task's history gets no second one. The history keeps finished
-        runs only as long as the setting `keep_finished` says, so a time whose run is older than that runs again.
+        runs only as long as the setting `keep_finished` says. If an older time may have had a run, the call raises
+        Refused.
 
         Raises UsageError if no scheduled time lies between `start` and `end`, or if `end` is in the future. Raises
         Refused if the periodic task is disabled, or if its queue is closed to new jobs, as after `queue.close()`.
         """
-        given = {"name": self.name, "start": start, "end": end, "limit": limit, "dry_run": dry_run}
+        given = {"name": self.name, "start": start, "end": end, "limit": limit, "dry_run": dry_run, "force": force}
         return run_operation(self._app, self._operations.backfill, by, **given)
 
     def enable(self, *, by: str = "") -> bool:
@@ -179,7 +188,7 @@ class RoutineHandle(Handle):
         return await self._app._threads.run(partial(self.upcoming, limit), "read")
 
     def delete(self, *, by: str = "") -> None:
-        """Delete a periodic task that was removed from the code. Its jobs are kept.
+        """Delete a periodic task that was removed from the code, and cancel its runs that are waiting to start.
 
         Workers register the periodic tasks (`@app.routine`) of their code in the database. The call therefore raises
         Refused if a running worker still has this one in its code, because that worker would register it again.
@@ -236,7 +245,10 @@ class ScheduleHandle(RoutineHandle):
         return await self._app._threads.run(self.status, "read")
 
     def delete(self, *, by: str = "", tx: object | None = None) -> None:
-        """Delete the schedule; jobs that it has already created still run. `tx` is as in `app.schedules.upsert`."""
+        """Delete the schedule, and cancel its runs that have not begun or wait for a retry.
+
+        A running job goes on, and so does a flow that has saved a step. `tx` is as in `app.schedules.upsert`.
+        """
         change_schedule(self._app, self.name, tx, partial(super().delete, by=by))
 
     async def adelete(self, *, by: str = "", tx: object | None = None) -> None:

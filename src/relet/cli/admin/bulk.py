@@ -7,12 +7,13 @@ from typing import get_args
 
 from relet.cli.admin.selection import (
     add_dependents_flag,
+    add_flow_flags,
     add_job_filter,
     add_selection_arguments,
+    flow_choice,
     job_filter_values,
     nothing_matches,
-    print_still_cancelled,
-    warn_of_undo,
+    print_effects,
 )
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
@@ -20,14 +21,16 @@ from relet.cli.output import TYPED_CONFIRMATION_THRESHOLD, Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.formats.textsafe import clip
 from relet.operations import bulk_actions
-from relet.operations.bulk_changes import BULK_KINDS, BulkKindName
 from relet.operations.bulk_steps import step
-from relet.operations.repeats import interruption_notes
+from relet.operations.confirmed import MAX_CONFIRMED_JOBS, Confirmed
+from relet.operations.effects import count
 from relet.operations.short_ids import resolve_job_id
+from relet.operations.verbs import VERBS, BulkVerb
 from relet.records.admin import BulkAction
 from relet.records.formatting import ago, plural
 from relet.records.record import compact, to_output
 from relet.runtime.clock import SECOND, pause
+from relet.store.db.ledger import Effect
 
 
 def configure(parser: Parser) -> None:
@@ -37,11 +40,12 @@ def configure(parser: Parser) -> None:
     start = subcommands.add(
         "start", "change all jobs that match; if the command is interrupted, workers finish the action", run_start
     )
-    start.add_argument("action", choices=get_args(BulkKindName), help="the action to apply")
+    start.add_argument("action", choices=get_args(BulkVerb), help="the action to apply")
     start.add_argument("--due", metavar="WHEN", help='for snooze: "2h" from now on, an ISO 8601 time, or now')
     start.add_argument("--priority", help="for prioritize: low, normal, high, critical, or a number")
     start.add_argument("--note", default="", help="a reason, kept with the action")
     add_dependents_flag(start)
+    add_flow_flags(start)
     add_selection_arguments(start, add_job_filter)
     show = subcommands.add("show", "show the progress of an action, and why jobs were skipped", run_show)
     stop = subcommands.add("stop", "stop an action; the changes made so far stay", run_stop)
@@ -69,27 +73,23 @@ def run_start(host: CommandHost, args: Namespace, out: Output) -> int:
         "verb": args.action,
         "ids": ids,
         **job_filter_values(args, "all", "due", "priority", "note", "dependents"),
+        **flow_choice(args),
     }
     preview = host.perform(bulk_actions.preview, **inputs)
     if not (preview.matched or preview.more):
         raise nothing_matches("job")
     for job in preview.examples:
         out.info(f"for example {job.id} {job.task} {clip(compact(to_output(job)['args']), 120)}")
-    if not args.dependents:
-        print_still_cancelled(args, out, preview.cancelled_dependents)
-    if args.action == "delete":
-        out.info("an undo restores the deleted jobs, except for flows, which get no backup")
-    warn_of_undo(out, preview.flows_to_undo, is_done=args.yes and not args.dry_run, is_partial=preview.more)
-    skipped = preview.interrupted_skipped
-    for note in interruption_notes(skipped, preview.interrupted_included, is_retry=args.action == "retry"):
-        out.info(note)
-    description = f"{'at least ' if preview.more else ''}{plural(preview.matched - skipped, 'job')}"
-    if not out.confirm(
-        args, args.action, description, TYPED_CONFIRMATION_THRESHOLD + 1 if preview.more else preview.matched
-    ):
+    ledger = host.take_ledger()
+    print_effects(out, ledger, is_preview=args.dry_run or not args.yes, with_refusals=True)
+    changing = preview.matched - preview.skipped
+    description = f"{'at least ' if preview.more else ''}{plural(changing, 'job')}"
+    if not out.confirm(args, args.action, description, TYPED_CONFIRMATION_THRESHOLD + 1 if preview.more else changing):
         out.record(preview, lambda: [description])
         return Exit.OK
-    return _run_to_completion(host, out, host.perform(bulk_actions.start, **inputs, as_of=preview.at.isoformat()))
+    confirmed = None if args.yes or preview.more or changing > MAX_CONFIRMED_JOBS else Confirmed.of(ledger.previewed)
+    action, _ = host.perform_bulk(bulk_actions.start, confirmed, **inputs, as_of=preview.at.isoformat())
+    return _run_to_completion(host, out, action, count(ledger, Effect.JOB_SPARED) if args.spare_flows else 0)
 
 
 def run_show(host: CommandHost, args: Namespace, out: Output) -> None:
@@ -109,8 +109,11 @@ def run_undo(host: CommandHost, args: Namespace, out: Output) -> int:
     return Exit.REFUSED
 
 
-def _run_to_completion(host: CommandHost, out: Output, action: BulkAction) -> int:
-    """Run the bulk action chunk by chunk, printing progress every second, and return the exit status."""
+def _run_to_completion(host: CommandHost, out: Output, action: BulkAction, spared: int = 0) -> int:
+    """Run the bulk action chunk by chunk, printing progress every second, and return the exit status.
+
+    `spared` is the number of jobs that the user expects to be skipped.
+    """
     while action.ended_at is None:
         out.info(f"{action.id} {_progress_text(action)}")
         until = host.clock.steady() + SECOND
@@ -120,7 +123,7 @@ def _run_to_completion(host: CommandHost, out: Output, action: BulkAction) -> in
         action = host.perform(bulk_actions.show, id=str(action.id))
     _print_action(host, out, action)
     unchanged = action.kept if action.state == "undone" else action.selected - action.done
-    return Exit.REFUSED if unchanged else Exit.OK
+    return Exit.REFUSED if unchanged > spared else Exit.OK
 
 
 def _print_action(host: CommandHost, out: Output, action: BulkAction) -> None:
@@ -134,4 +137,6 @@ def _print_action(host: CommandHost, out: Output, action: BulkAction) -> None:
 
 def _progress_text(action: BulkAction) -> str:
     rest = (f", {number:,} {name}" for name in ("skipped", "undone", "kept") if (number := getattr(action, name)))
-    return f"{action.state}: {action.done:,} of {plural(action.selected, 'job')} {BULK_KINDS[action.verb].past}{''.join(rest)}"
+    return (
+        f"{action.state}: {action.done:,} of {plural(action.selected, 'job')} {VERBS[action.verb].past}{''.join(rest)}"
+    )

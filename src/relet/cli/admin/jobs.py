@@ -13,10 +13,11 @@ from relet.cli.admin.selection import (
     JobAction,
     SingleAction,
     add_dependents_flag,
+    add_flow_flags,
     add_job_filter,
     add_selection_arguments,
     apply_action,
-    apply_retry,
+    flow_choice,
     job_filter_values,
 )
 from relet.cli.host import CommandHost
@@ -28,6 +29,7 @@ from relet.job.state import State
 from relet.job.steps import StepKind
 from relet.operations import jobs, reorder, rerun
 from relet.operations.bulk import Changes
+from relet.operations.copies import copy_result
 from relet.operations.operation import Operation
 from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
@@ -38,7 +40,9 @@ from relet.rules.costs.costs import spent_text, sum_by_unit, unit_of
 
 
 def _enqueue_again(host: CommandHost, job_id: str) -> Change:
-    return rerun.copy_result(require_job(host.store, job_id), host.perform(rerun.run_again, id=job_id))
+    row = require_job(host.store, job_id)
+    copy = host.perform(rerun.run_again, id=job_id)
+    return copy_result(row, copy.id.bytes, created=copy.created)
 
 
 def _action(name: str, past_tense: str, many: Operation[Changes], one: SingleAction | None) -> JobAction:
@@ -55,7 +59,7 @@ ACTIONS = {
     "release": _action("release", "released", reorder.release_many, reorder.release),
 }
 """The actions on jobs, by subcommand name."""
-_ACTION_FLAGS = {"reason": "reason", "grace": "grace", "to": "priority", "due": "due"}
+_ACTION_FLAGS = {"reason": "reason", "grace": "grace", "to": "priority", "due": "due", "dependents": "dependents"}
 """Maps flags of `relet jobs` subcommands, such as `--to`, to the names of the action's parameters, such as `priority`.
 
 Each subcommand has only some of these flags.
@@ -63,14 +67,14 @@ Each subcommand has only some of these flags.
 
 
 def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> int:
-    if name == "retry":
-        return apply_retry(host, args, out, ACTIONS[name])
     inputs = {field: getattr(args, flag) for flag, field in _ACTION_FLAGS.items() if flag in args}
     grace = inputs.get("grace")
     grace_us = host.settings.cancel_grace_us if grace is None else to_us(grace, name="--grace")
     action = ACTIONS[name]
-    if name == "cancel" and args.keep_steps:  # Even a single id can end many jobs, and each is listed.
-        action = replace(action, one=None, bulk_inputs={"keep_steps": True})
+    if name == "cancel":
+        # With --keep-steps, even a single id can end many jobs, and each is listed.
+        one = None if args.keep_steps or args.spare_flows else action.one
+        action = replace(action, one=one, bulk_inputs=flow_choice(args))
     status, changes = apply_action(host, args, out, action, **inputs)
     if any(change.did == "asked to cancel" for change in changes):
         out.info(
@@ -113,12 +117,7 @@ def configure(parser: Parser) -> None:
     cancel = _add_action(subcommands, "cancel", "cancel pending jobs, and ask running jobs to stop")
     cancel.add_argument("--reason", default="", help="a reason, passed to the job and kept in its history")
     cancel.add_argument("--grace", help="how long a running job may take to stop (the cancel_grace setting, 20s)")
-    cancel.add_argument(
-        "--keep-steps",
-        action="store_true",
-        help="undo no flow. This also cancels every flow above a selected job, and their child jobs at any depth. "
-        "Jobs from flow.start go on, and an undo that is already due still runs",
-    )
+    add_flow_flags(cancel)
     prioritize = _add_action(subcommands, "prioritize", "change the priority of pending jobs")
     prioritize.add_argument("--to", required=True, metavar="PRIORITY", help="low, normal, high, critical, or a number")
     snooze = _add_action(subcommands, "snooze", "reschedule pending jobs to a later time or to now")

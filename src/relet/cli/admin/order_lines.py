@@ -11,16 +11,14 @@ from collections.abc import Iterator
 from functools import partial
 from shlex import quote
 
-from relet.cli.admin.selection import add_dependents_flag, print_still_cancelled, warn_of_undo
+from relet.cli.admin.selection import add_dependents_flag, print_effects
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.formats.ids import ID_DIGITS, ShortId
 from relet.operations import lines
-from relet.operations.cancels import Cancellation
 from relet.operations.lines import ShownLine
 from relet.operations.operation import Operation
-from relet.operations.retries import Retried
 from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago
 from relet.records.jobs import Change
@@ -83,10 +81,7 @@ def _detail_lines(out: Output, details: ShownLine, now: int) -> Iterator[str]:
 def run_action(operation: Operation[Change], host: CommandHost, args: Namespace, out: Output) -> None:
     change = host.perform_with_args(operation, head=_whole_id(host, args.head))
     out.record(change, lambda: [f"{change.did} {change.id}"])
-    if isinstance(change, Retried):
-        print_still_cancelled(args, out, change.still_cancelled)
-    if isinstance(change, Cancellation):
-        warn_of_undo(out, change.flows_to_undo, is_done=True)
+    print_effects(out, host.take_ledger())
 
 
 def _whole_id(host: CommandHost, text: str | None) -> str | None:

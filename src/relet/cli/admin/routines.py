@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from shlex import quote
 
+from relet.cli.admin.selection import print_effects
 from relet.cli.host import CommandHost
 from relet.cli.output import Column, Output
 from relet.cli.parser import Parser, Subcommands, add_confirmation_flags, add_limit_flag, positive_int
@@ -55,6 +56,7 @@ def add_shared_subcommands(subcommands: Subcommands, kind: ScheduleKind) -> None
     backfill.add_argument("start", help="the first due time (ISO 8601)")
     backfill.add_argument("end", help="due times before this one (ISO 8601)")
     add_limit_flag(backfill, "runs", DEFAULT_BACKFILL_LIMIT)
+    backfill.add_argument("--force", action="store_true", help="also for due times that are older than the history")
     add_confirmation_flags(backfill)
     changes = _add_change_subcommands(subcommands, noun, schedules.operations_for(kind))
     for subparser in (ls, show, history, upcoming, trigger, backfill, *changes):
@@ -274,13 +276,18 @@ def run_delete(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     pronoun = "its" if len(rows) == 1 else "their"
     description = f"{plural(len(rows), kind.value)} with {pronoun} history: {', '.join(args.names)}"
+    if args.dry_run or not args.yes:
+        for name in args.names:
+            host.rehearse(operations.delete, name=name)
+        print_effects(out, host.take_ledger())
     if not out.confirm(args, "delete", description, len(rows)):
         out.records(f"{kind}s", rows, columns(now, kind.value), "", dry_run=True)
         return
     for name in args.names:
         host.perform(operations.delete, name=name)
     out.records(f"{kind}s", rows, columns(now, kind.value), "")
-    out.info(f"deleted {plural(len(rows), kind.value)}; their jobs stay")
+    out.info(f"deleted {plural(len(rows), kind.value)}")
+    print_effects(out, host.take_ledger())
 
 
 def _apply_to_all(

@@ -19,11 +19,10 @@ from relet.cli.parser import Parser
 from relet.cli.screen import Screen, can_draw, full_screen
 from relet.errors import ReletError, StoreError
 from relet.formats.duration import to_us
-from relet.formats.ids import as_uuid
 from relet.formats.moment import time_text
-from relet.operations.cancels import count_flows_to_undo, undo_warning
 from relet.operations.dead import ls as list_dead
 from relet.operations.dead import resolve, retry
+from relet.operations.effects import describe
 from relet.operations.jobs import cancel
 from relet.operations.schedules import routine_status
 from relet.operations.status import read_status
@@ -247,7 +246,7 @@ class TopLoop:
             state.selected = max(0, min(len(state.rows) - 1, state.selected + step))
         elif key in ("c", "r", "e") and self._selected_id():
             state.pending_action = {"c": "cancel", "r": "retry", "e": "resolve"}[key]
-            state.message = self._undo_warning() if key == "c" else ""
+            state.message = self._effects_of(state.pending_action)
         state.awaiting_view_key = key == "g"
         state.help = key == "?" and not state.help
         state.paused ^= key == "p"
@@ -263,9 +262,13 @@ class TopLoop:
         rows = self.state.rows
         return str(to_output(rows[self.state.selected]).get("id", "")) if self.state.selected < len(rows) else ""
 
-    def _undo_warning(self) -> str:
+    def _effects_of(self, action: str) -> str:
+        operation, inputs = _ACTIONS[action]
+        self._host.take_ledger()
         try:
-            return undo_warning(count_flows_to_undo(self._store, as_uuid(self._selected_id()).bytes))
+            if operation.can_rehearse:
+                self._host.rehearse(operation, id=self._selected_id(), **inputs)
+            return safe_text(" ".join(describe(self._host.take_ledger())))
         except ReletError as error:
             return safe_text(str(error))
 

@@ -76,7 +76,7 @@ def _run_now(args: Namespace, out: Output) -> None:
     _refuse_if_worker_needed(task, f"relet enqueue {task.name}")
     arguments = read_arguments(args.arguments, task._codec.signature, out.stdin)
     positional, named = task._codec.decode_args(task._codec.encode_named(arguments))
-    _call_and_print(task, lambda: app._run_now(task.call(*positional, **named)), out)
+    _print_trial(_call(task, lambda: app._run_now(task.call(*positional, **named)), out), out)
 
 
 def _run_job(args: Namespace, out: Output) -> None:
@@ -93,12 +93,13 @@ def _run_job(args: Namespace, out: Output) -> None:
         action = "dead retry" if row.state is State.DEAD else "jobs again"
         _refuse_if_worker_needed(task, f"relet {action} {job_id}")
         call = prepare_call(app, task, row)
-        out.info(
-            f"Calling {task.name} with the arguments of job {job_id}. Its effects are real. The job stays {row.state}, "
-            "so running the job later repeats them, even if the task is atomic."
-        )
+        out.info(f"Calling {task.name} with the arguments of job {job_id}. Its effects are real.")
         with logging_to(app.settings, out):
-            _call_and_print(task, call, out)
+            trial = _call(task, call, out)
+        if row.state is State.DEAD:
+            app.dead.resolve(job_id, note="completed by relet run --job")
+            out.info("The dead letter is now marked as resolved, so a retry by filter skips it.")
+        _print_trial(trial, out)
 
 
 def _refuse_if_worker_needed(task: AnyTask, instead: str) -> None:
@@ -107,18 +108,17 @@ def _refuse_if_worker_needed(task: AnyTask, instead: str) -> None:
         raise CommandError(Exit.USAGE, f"task {task.name} {reason}", "Nothing was run.", f"Next: {instead}")
 
 
-def _call_and_print(task: AnyTask, call: Callable[[], Trial[Any]], out: Output) -> None:
+def _call(task: AnyTask, call: Callable[[], Trial[Any]], out: Output) -> Trial[Any]:
     try:
         # What the task prints must not end up in the JSON.
         with nullcontext() if out.form == "text" else redirect_stdout(out.stderr):
-            trial = call()
+            return call()
     except ReletError:
         raise
     except Exception as error:  # A task may raise anything.
         for line in stack_of(error).splitlines():
             out.info(line)
         raise CommandError(Exit.JOB_FAILED, f"task {task.name} failed: {describe(error, 500)}") from error
-    _print_trial(trial, out)
 
 
 def _print_trial(trial: Trial[Any], out: Output) -> None:

@@ -49,10 +49,14 @@ _INSTEAD = {
 
 
 def purge_queues(app: App, names: Iterable[str]) -> int:
-    """Cancel the jobs that wait in these queues now, apart from Relet's deliveries, and return their number."""
+    """Cancel the jobs that wait in these queues now, and return their number.
+
+    Relet's deliveries are spared, and so are flows with steps to undo, because neither is a Celery task.
+    """
     with app._shared_store.use("read") as store:
         began = time_text(store.now())
-    return sum(run_operation(app, queues.purge, name=name, as_of=began, spare_deliveries=True).purged for name in names)
+    purge = partial(run_operation, app, queues.purge, as_of=began, spare_deliveries=True, spare_flows=True)
+    return sum(purge(name=name).purged for name in names)
 
 
 class Control(control.Control):

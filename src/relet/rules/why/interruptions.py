@@ -7,7 +7,7 @@ def advice_for_child(job_id: str, flow_id: str, *, is_given_up: bool) -> str:
     """Return what to do about the interrupted job. `is_given_up` means that its flow no longer uses it."""
     if is_given_up:
         return (
-            f"Its flow {flow_id} has given it up, and a retry of that flow would do this work again. If the work was "
+            f"Its flow {flow_id} has given it up, and a new run of that flow would do this work again. If the work was "
             f"done, reverse it by hand. Then: relet dead resolve {job_id}"
         )
     return (
@@ -18,18 +18,10 @@ def advice_for_child(job_id: str, flow_id: str, *, is_given_up: bool) -> str:
 
 def advice_for_flow(child_id: str, *, is_undone: bool) -> str:
     """Return what to do about a dead flow with an interrupted child job."""
-    retry = "starts from the beginning, and would" if is_undone else "can"
+    repeat = "It cannot be retried after its undo, and a copy would" if is_undone else "A retry can"
     return (
-        f"A retry {retry} do the work of job {child_id} again, which has at_most_once and was cut short. Check that "
+        f"{repeat} do the work of job {child_id} again, which has at_most_once and was cut short. Check that "
         f"job first: relet why {child_id}"
-    )
-
-
-def advice_for_kept_child(job_id: str, child_id: str) -> str:
-    """Return what to do about an undone flow whose child job has succeeded, and has no undo task."""
-    return (
-        f"A retry starts from the beginning, and would do the work of job {child_id} again, which has at_most_once and "
-        f"was not undone. Reverse that work by hand before you retry: relet dead retry {job_id}"
     )
 
 

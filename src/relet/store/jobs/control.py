@@ -1,17 +1,18 @@
-"""Operator actions: cancel and delete jobs, close and purge queues, and stop workers.
+"""Operator actions: cancel and delete jobs, close queues, and stop workers.
 
 Changing a job's priority or due time is in `reorder.py`. Pausing and resuming is in `limits/pauses.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
 from relet.formats.textsafe import storable
 from relet.job.state import State
 from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, run_script
+from relet.store.db.ledger import is_rehearsal
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.flows.reading import read_family
 from relet.store.flows.undo import erase_undos, prevent_undos
@@ -28,7 +29,6 @@ from relet.store.jobs.reorder import (
     read_state,
 )
 from relet.store.port.isolation import Selection
-from relet.store.port.page import ANY_TIME, FIRST_ID, LAST_ID, Window
 
 
 class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
@@ -65,7 +65,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         with self._db.write() as tx:
             # A flow can add a child job or an undo job until it is locked, so read the family again after locking it.
             for _ in range(MAX_SEARCHES):
-                jobs, flows = read_family(tx, requested)
+                jobs, flows, _ = read_family(tx, requested)
                 if not (unlocked := sorted(jobs.keys() - locked)):
                     break
                 requested.update(unlocked)
@@ -79,6 +79,26 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             prevent_undos(tx, [job_id for job_id, state in jobs.items() if state is State.RUNNING])
             states = find_and_cancel(tx, requested)
             return {job_id: states[job_id] for job_id in (*job_ids, *sorted(jobs))}
+
+    @retry_transient
+    def cancel_unlocked(self, job_ids: Sequence[bytes], reason: str) -> dict[bytes, State | None]:
+        """Cancel these jobs without waiting for any, and return the previous state of each.
+
+        A running job is not asked to stop. A job that another transaction has locked is left out of the result.
+        """
+        states: dict[bytes, State | None] = {}
+        moves: list[Moved] = []
+        with self._db.write() as tx:
+            for state in PENDING_STATES:
+                locked = tx.each(f"purge_lock_{state}", job_params(sorted(set(job_ids) - states.keys())))
+                for name in ("purge_finished", *CANCEL_STATEMENTS[state]) if locked else ():
+                    tx.many(name, [{"job_id": job_id, "reason": storable(reason)} for job_id, _ in locked])
+                moves += [Moved(job_id, flags, State.CANCELLED) for job_id, flags in locked]
+                states |= {job_id: state for job_id, _ in locked}
+            remaining = sorted(set(job_ids) - states.keys())
+            found = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(remaining))}
+            _record_cancelled(tx, moves)
+        return states | {job_id: found.get(job_id) for job_id in remaining if found.get(job_id) not in PENDING_STATES}
 
     def honour_cancels(self, limit: int) -> int:
         """Cancel the jobs that got a cancel request while running, but were queued again. Return their number."""
@@ -118,44 +138,6 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         """Close a queue like `close_queue`, but return False and change nothing if it is already closed."""
         return self._write_one("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
 
-    @retry_transient
-    def purge_queue(
-        self,
-        queue: str,
-        by: str,
-        limit: int,
-        window: Window | None = None,
-        created_before: int = ANY_TIME,
-        spared_task: str = "",
-    ) -> int:
-        """Cancel up to `limit` jobs of a queue that are not running. Returns their number.
-
-        A `window` restricts this to its state. For waiting and scheduled jobs, which have no index by queue, its range
-        of ids applies too. The jobs of `spared_task`, and those enqueued at or after `created_before`, are left alone.
-        """
-        reason = storable(f"queue {queue} purged by {by}")
-        selection = {"queue": queue, "created_before": created_before, "task": spared_task}
-        with self._db.write() as tx:
-            purged: list[Moved] = []
-            for part in [window] if window else [Window(state, None, None, limit) for state in PENDING_STATES]:
-                purged += _purge_in_window(tx, part, selection, reason, limit - len(purged))
-            run_script(tx, consequences(purged))
-            run_script(tx, record_uncounted((moved.job_id, RunResult.CANCELLED) for moved in purged))
-            return len(purged)
-
-    @retry_transient
-    def count_unpurged(self, queue: str, window: Window, created_before: int, spared_task: str = "") -> int:
-        """Count the jobs that `purge_queue` has yet to cancel. It skips a job that another transaction has locked."""
-        selection = {"queue": queue, "created_before": created_before, "task": spared_task}
-        return self._read_rows(f"purge_count_{window.state}", **selection, **_bounds(window))[0][0]
-
-    def unpurged_flow_jobs(self, queue: str, window: Window, created_before: int) -> list[bytes]:
-        """Return the started flows, and the child jobs of flows, that `purge_queue` has yet to cancel."""
-        rows = self._read_rows(
-            f"purge_flow_jobs_{window.state}", queue=queue, created_before=created_before, **_bounds(window)
-        )
-        return [job_id for (job_id,) in rows]
-
     def request_worker_exit(self, session_id: bytes, action: str) -> bool:
         """Request that a live worker "drain" or "stop". Returns False if there is no such live session."""
         return self._write_one("session_request", session_id=session_id, verb=action) > 0
@@ -184,8 +166,10 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
     moves: list[Moved] = []
     remaining: list[bytes] = sorted(set(job_ids))
     for _ in range(MAX_SEARCHES):
-        for job_id, _ in tx.each("lock_running", job_params(remaining)):
+        for job_id, flags in tx.each("lock_running", job_params(remaining)):
             found_in[job_id] = State.RUNNING
+            if is_rehearsal():  # Show what happens when its worker ends it.
+                moves.append(Moved(job_id, flags, State.CANCELLED))
         for state in PENDING_STATES:
             remaining = [job_id for job_id in remaining if job_id not in found_in]
             cancelled = _cancel_in_state(tx, state, remaining) if remaining else []
@@ -198,10 +182,14 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
             break
     else:
         raise kept_moving_error(remaining[0])
+    _record_cancelled(tx, moves)
+    return found_in
+
+
+def _record_cancelled(tx: Tx, moves: Sequence[Moved]) -> None:
     if moves:
         run_script(tx, consequences(moves))
         run_script(tx, record_uncounted((moved.job_id, RunResult.CANCELLED) for moved in moves))
-    return found_in
 
 
 def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes]) -> list[Moved]:
@@ -223,20 +211,3 @@ def _clear_finished(tx: Tx, job_ids: Sequence[bytes]) -> dict[bytes, State | Non
     if ended:
         tx.many("erase_control", job_params(list(ended)))
     return ended
-
-
-def _purge_in_window(
-    tx: Tx, window: Window, selection: Mapping[str, str | int], reason: str, limit: int
-) -> list[Moved]:
-    state = window.state
-    assert state is not None, "a purge reads one state at a time"
-    locked = tx.all(f"purge_lock_{state}", limit=limit, **selection, **_bounds(window))
-    if locked:
-        rows = [{"job_id": job_id, "reason": reason} for job_id, _ in locked]
-        for name in ("purge_finished", *CANCEL_STATEMENTS[state]):
-            tx.many(name, rows)
-    return [Moved(job_id, flags, State.CANCELLED) for job_id, flags in locked]
-
-
-def _bounds(window: Window) -> dict[str, bytes]:
-    return {"least": window.least or FIRST_ID, "before": window.before or LAST_ID}

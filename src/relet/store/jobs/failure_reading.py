@@ -11,7 +11,7 @@ from relet.store.db.db_connection import DbConnection, Tx, run_script
 from relet.store.dependencies.next_runs import blocking_holder
 from relet.store.flows.reading import flows_among
 from relet.store.flows.reset import resettable_steps
-from relet.store.flows.undo import refuse_child_retry, refuse_retry
+from relet.store.flows.retry import find_late_step, refuse_child_retry
 from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.jobs.deletion import unneeded
 from relet.store.port.failures import FatalStep, Obstacles, RetryCount
@@ -48,7 +48,8 @@ class FailureReading:
             flows = flows_among(tx, [job.id])
             return Obstacles(
                 is_given_up=_is_refused(lambda: refuse_child_retry(tx, job.id, options_of(job.options))),
-                has_unfinished_undo=bool(flows) and _is_refused(lambda: refuse_retry(tx, flows[0])),
+                is_undone=any(flow.released for flow in flows),
+                late_step=find_late_step(tx, flows[0]) if flows else None,
                 key_holder=_key_holder(tx, job),
                 is_needed=is_needed,
             )

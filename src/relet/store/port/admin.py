@@ -64,7 +64,7 @@ class JobTies(NamedTuple):
     is_flow: bool
     """Whether the job is a flow that has started, or a job that undoes a flow's completed steps."""
     scheduled_for: int | None
-    """When the job is due, or None if it is not scheduled for later.
+    """When the job is due, or was due before a failed dependency cancelled it. None if it is not scheduled for later.
 
     It is also None if the job is delayed only because an operator has paused or throttled its customer, or because a
     circuit breaker is open.

@@ -17,13 +17,22 @@ class FatalStep(NamedTuple):
     error: str
 
 
+class LateStep(NamedTuple):
+    """A step that a dead flow ran after the failure of which it died, for example in an `except` block."""
+
+    label: str
+    failed_label: str
+
+
 class Obstacles(NamedTuple):
     """The reasons for which the store would now refuse to retry or to delete a finished job."""
 
     is_given_up: bool = False
     """The job cannot be retried, because it is the child of a flow that no longer uses it."""
-    has_unfinished_undo: bool = False
-    """The job cannot be retried, because it is a flow whose undo has begun and has not succeeded."""
+    is_undone: bool = False
+    """The job cannot be retried, because it is a flow whose undo has begun."""
+    late_step: LateStep | None = None
+    """The job is a flow that can be retried only from a chosen step, because this step followed its failure."""
     key_holder: bytes | None = None
     """The unfinished job that has the same unique key. Until it ends, only a retry with another key can succeed."""
     is_needed: bool = False

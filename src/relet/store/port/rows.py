@@ -529,6 +529,12 @@ class EdgeRow(NamedTuple):
     """True if the listed parent or child is a batch of jobs, and False if it is a single job."""
     state: str | None
     """The state of the job at the other end of this dependency. For a batch, it is "open", "succeeded" or "failed"."""
+    place: int = 0
+    """The position of a listed parent among the child's dependencies."""
+
+    @property
+    def is_unfinished(self) -> bool:
+        return self.state == "open" or self.state in [state for state in State if not state.ended]
 
 
 class ParentRow(msgspec.Struct, frozen=True):

@@ -17,6 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, Refused, UsageError
+from relet.formats.moment import time_text
 from relet.formats.textsafe import storable
 from relet.job.job import NewJob
 from relet.job.stored_texts import AUTOMATIC, BACKFILL_PREFIX
@@ -34,6 +35,8 @@ from relet.rules.schedules.schedule import Mode, Schedule, ScheduleKind
 from relet.runtime.clock import FAR_PAST
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
+from relet.store.db.ledger import Effect, note
+from relet.store.jobs.control import find_and_cancel
 from relet.store.metrics.workers import session_rows
 from relet.store.port.isolation import Selection
 from relet.store.port.rows import ScheduleRow
@@ -154,9 +157,15 @@ class ScheduleMethods(StoreMethods, ABC):
             return DeclareResult(int(is_changed), taken, left_disabled=(schedule.name,) if stays_disabled else ())
 
     @retry_transient
-    def delete_schedule(self, schedule: str) -> bool:
-        """Delete a schedule but keep its jobs. Raises Refused if it is a routine that a live worker declares."""
+    def delete_schedule(self, schedule: str, by: str = "") -> bool:
+        """Delete a schedule, and cancel its runs that have not begun or that wait for a retry.
+
+        A running job goes on, and so does a flow that has saved a step. Raises Refused if the schedule is a routine
+        that a live worker declares.
+        """
         with self._db.write() as tx:
+            # Jobs are locked before their schedule. The second call finds only a run that was created in between.
+            _cancel_idle_runs(tx, schedule, by)
             stored = _lock_schedule(tx, schedule, "schedule_lock_for_change")
             if stored is None:
                 return False
@@ -167,6 +176,7 @@ class ScheduleMethods(StoreMethods, ABC):
                     f"by code, and worker {worker} would declare it again. Remove it from the "
                     "code first, or disable it."
                 )
+            _cancel_idle_runs(tx, schedule, by)
             return tx.run("schedule_delete", schedule=schedule) > 0
 
     def pause_schedule(self, schedule: str, by: str, reason: str) -> bool:
@@ -268,19 +278,29 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @retry_transient
     def backfill_schedule(
-        self, schedule: str, start_at: int, end_at: int, by: str, ids: MakeIds, limit: int = MAX_BACKFILL_RUNS
+        self,
+        schedule: str,
+        start_at: int,
+        end_at: int,
+        by: str,
+        ids: MakeIds,
+        limit: int = MAX_BACKFILL_RUNS,
+        keep_us: int | None = None,
     ) -> BackfillResult:
         """Create the missing runs of a schedule for its due times from `start_at` up to but excluding `end_at`.
 
         At most `limit` runs are created. They obey the schedule's overlap setting but ignore its dependencies.
         Repeating the call does not create duplicates. Raises NotFound for an unknown schedule, UsageError if it has no
         due times or `end_at` is in the future, and Refused if it is disabled or its queue is closed.
+
+        `keep_us` is how long the history keeps a run. If it is given, a due time that may have had a run which is now
+        forgotten raises Refused.
         """
         with self._db.write() as tx:
             stored = _require_schedule(_lock_schedule(tx, schedule), schedule)
             now = now_in(tx)
             _check_backfill(stored, start_at, end_at, now)
-            plan = _plan_backfill(tx, stored.definition, start_at, end_at, limit)
+            plan = _plan_backfill(tx, stored, start_at, end_at, limit, keep_us)
             runs = [PlannedRun(stored, at, 0, f"{BACKFILL_PREFIX}{storable(by)}") for at in plan.fire]
             jobs = fire(tx, runs, ids(len(runs)), "firing_backfill")
             _reduce_missed_count(tx, stored, plan.fire)
@@ -289,7 +309,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @retry_transient
     def preview_backfill(
-        self, schedule: str, start_at: int, end_at: int, limit: int = MAX_BACKFILL_RUNS
+        self, schedule: str, start_at: int, end_at: int, limit: int = MAX_BACKFILL_RUNS, keep_us: int | None = None
     ) -> BackfillPreview:
         """Return the due times that `backfill_schedule` would create runs for now.
 
@@ -298,12 +318,20 @@ class ScheduleMethods(StoreMethods, ABC):
         with self._db.read() as tx:
             stored = _require_schedule(read_schedule(tx, schedule), schedule)
             _check_backfill(stored, start_at, end_at, now_in(tx))
-            plan = _plan_backfill(tx, stored.definition, start_at, end_at, limit)
+            plan = _plan_backfill(tx, stored, start_at, end_at, limit, keep_us)
         return BackfillPreview(plan.fire, plan.had, plan.next_at)
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
         """After newly created jobs are committed, connect them to the jobs that they wait for."""
+
+
+def _cancel_idle_runs(tx: Tx, schedule: str, by: str) -> None:
+    idle = sorted(job_id for (job_id,) in tx.all("firing_idle", schedule=schedule))
+    request = {"reason": storable(f"its schedule {schedule} was deleted"), "by": storable(by), "grace_us": 0}
+    if idle:
+        tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in idle])
+        note(Effect.RUN_CANCELLED, find_and_cancel(tx, idle))
 
 
 def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
@@ -447,10 +475,27 @@ def _require_schedule(row: ScheduleRow | None, name: str) -> ScheduleRow:
     return row
 
 
-def _plan_backfill(tx: Tx, schedule: Schedule, start_at: int, end_at: int, limit: int) -> BackfillPlan:
-    between = {"schedule": schedule.name, "start_at": start_at, "end_at": end_at, "limit": MAX_BACKFILL_SCAN}
+def _plan_backfill(
+    tx: Tx, row: ScheduleRow, start_at: int, end_at: int, limit: int, keep_us: int | None
+) -> BackfillPlan:
+    between = {"schedule": row.definition.name, "start_at": start_at, "end_at": end_at, "limit": MAX_BACKFILL_SCAN}
     already_fired = {int(at) for (at,) in tx.all("firing_between", **between)}
-    return plan_backfill(schedule, start_at, end_at, already_fired, max(1, min(limit, MAX_BACKFILL_RUNS)))
+    plan = plan_backfill(row.definition, start_at, end_at, already_fired, max(1, min(limit, MAX_BACKFILL_RUNS)))
+    if plan.fire and keep_us is not None:
+        _refuse_forgotten(tx, row, plan.fire[0], now_in(tx) - keep_us)
+    return plan
+
+
+def _refuse_forgotten(tx: Tx, row: ScheduleRow, due_at: int, remembered_at: int) -> None:
+    """Raise Refused if this due time is older than the history, and the history has lost a successful run."""
+    name = row.definition.name
+    if due_at < remembered_at and row.successes > tx.all("firing_successes", schedule=name)[0][0]:
+        raise Refused(
+            f"{row.definition.kind.capitalize()} {name!r} no longer remembers its runs before "
+            f"{time_text(remembered_at)} (the setting keep_finished), so this backfill could repeat finished work. "
+            "Nothing was enqueued. Start at a later time. Or, if you know that these runs are missing, add --force, "
+            'pass force=True in Python or "force": true over HTTP.'
+        )
 
 
 def _check_backfill(row: ScheduleRow, start_at: int, end_at: int, now: int) -> None:

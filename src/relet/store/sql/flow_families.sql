@@ -3,20 +3,20 @@
 -- name: step_waiting_flow
 -- tags: bulk
 -- Return the flow that waits for this child job (index step_children), unless it is an undo job.
-select s.job_id from relet.step s
+select s.job_id, s.child_id from relet.step s
 where s.child_id = :job_id and s.state = 'open' and (select f.undoes from relet.flow f where f.job_id = s.job_id) is null;
 
 -- name: step_unsuccessful_children
 -- tags: bulk
 -- Return a flow's child jobs that have not succeeded. A failed one may have been retried.
-select s.child_id from relet.step s
+select s.job_id, s.child_id from relet.step s
 where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
   and s.child_id is not null and s.state <> 'done';
 
 -- name: step_unsuccessful_flows
 -- tags: bulk
 -- Return those of `step_unsuccessful_children` that are flows with stored steps (primary key).
-select s.child_id from relet.step s
+select s.job_id, s.child_id from relet.step s
 where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
   and s.child_id is not null and s.state <> 'done' and (select 1 from relet.flow c where c.job_id = s.child_id) = 1;
 

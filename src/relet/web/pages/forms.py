@@ -1,12 +1,13 @@
 """Handle the dashboard's forms. Each form calls the same code as the HTTP API, and works without JavaScript.
 
-An action that changes many jobs, removes something permanently or lifts a protection must be confirmed first. The
-confirmation shows how many jobs are affected. If there are very many, the user must also type the action's name.
+An action that changes many jobs, removes something permanently or lifts a protection must be confirmed first. So must
+one whose rehearsal shows more than the plain change. The confirmation shows what the action will do. If it changes very
+many jobs, the user must also type the action's name.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import tzinfo
@@ -22,19 +23,21 @@ from starlette.responses import Response
 from relet.errors import ReletError
 from relet.formats.cron import zone_of
 from relet.formats.duration import exact_us
-from relet.formats.moment import is_now, with_time_zone
-from relet.operations import bulk_actions, jobs, lines
+from relet.formats.moment import is_now, time_text, with_time_zone
+from relet.operations import bulk_actions
 from relet.operations.access import FOREVER
-from relet.operations.cancels import count_flows_to_undo, undo_warning
+from relet.operations.confirmed import MAX_CONFIRMED_JOBS, Confirmed
+from relet.operations.effects import count, describe
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
 from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
-from relet.operations.selection import require_job
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
 from relet.records.formatting import plural, time_ahead
+from relet.records.jobs import JobInfo
+from relet.store.db.ledger import Effect, Ledger
 from relet.web.api import list_field_names
 from relet.web.auth import CSRF_FIELD
 from relet.web.pages.edited_arguments import argument_changes, parse_json_object
@@ -45,14 +48,13 @@ from relet.web.pages.query_bar import PageQuery
 from relet.web.pages.results import (
     UndoForm,
     confirm_label,
-    confirm_notes,
     new_value,
     past_tense,
     result_message,
     undo_of,
 )
-from relet.web.perform import perform
-from relet.web.problem import HttpProblem, problem_of
+from relet.web.perform import perform, rehearse
+from relet.web.problem import HttpProblem, invalid, problem_of
 from relet.web.render import NO_REFUSAL, Refusal, zone_name
 
 NEEDS_CONFIRMATION = frozenset(
@@ -102,9 +104,13 @@ case, the form's hidden field `filled` lists the fields that showed a value.
 """
 
 _CONTROL_FIELDS = frozenset(
-    (CSRF_FIELD, "back", "sure", "typed", "chosen", "note_for_audit", "edited", "shown", "everything")
+    (CSRF_FIELD, "back", "sure", "typed", "chosen", "note_for_audit", "edited", "shown", "everything", "confirmed")
 )
 """The fields that control the form itself and are not passed to the operation."""
+
+_CONFIRMATION_FIELDS = frozenset((CSRF_FIELD, "back", "sure", "typed", "confirmed", "as_of"))
+"""The fields that a confirmation page sets itself. It repeats all others as they were submitted."""
+_FLOW_CHOICES = ("undo_steps", "keep_steps", "spare_flows")
 
 MATCHING_PREFIX = "matching:"
 """The prefix of the form fields that hold the current search filter.
@@ -123,10 +129,13 @@ class Form:
     confirmed: bool
     typed: str
     reason: str
+    submitted: Sequence[tuple[str, str]]
+    """The fields as the browser sent them."""
+    confirmed_jobs: Confirmed | None
     time: str = ""
     """The time that the user typed, such as a new due time or the end of a pause, formatted for the confirmation."""
     warning: str = ""
-    """What protection the action lifts, or how many flows it can undo. The user must then confirm it."""
+    """What protection the action lifts. The user must then confirm it."""
 
     @property
     def verb(self) -> str:
@@ -178,19 +187,28 @@ class FormHandler:
             form = await self._with_time(visitor, form, zone)
         if "name" in form.fields and not form.confirmed:
             form = await self._layout.read(visitor, partial(_with_warning, form))
-        if form.operation in (jobs.cancel, lines.skip) and not form.confirmed:
-            form = await self._layout.read(visitor, partial(_with_undo_warning, form))
-        if form.needs_confirmation:
-            return await self._confirmation_page(request, visitor, form)
+        ledger = Ledger()
+        if form.operation.can_rehearse and not form.confirmed:
+            ledger = await rehearse(self._layout.pool, form.operation, visitor, form.to_input())
+        if form.needs_confirmation or describe(ledger):
+            return await self._confirmation_page(request, visitor, form, ledger)
         if form.has_preview:
             await self._check_typed(visitor, form)
         params = form.to_input()
         undo = await self._undo_form(visitor, form)
-        _, body = await perform(self._layout.pool, form.operation, visitor, params, reason=form.reason)
+        _, body = await perform(
+            self._layout.pool,
+            form.operation,
+            visitor,
+            params,
+            reason=form.reason,
+            ledger=ledger,
+            confirmed=form.confirmed_jobs,
+        )
         answer = msgspec.json.decode(body)
         if form.operation.name == "limits.resume":
             answer["budgets"] = await self._budgets_pausing(visitor, answer["name"], str(form.fields.get("key", "")))
-        return self._result_response(request, visitor, form, answer, undo)
+        return self._result_response(request, visitor, form, answer, undo, describe(ledger, only_omissions=True))
 
     async def _budgets_pausing(self, visitor: Visitor, limit: str, key: str) -> list[str]:
         """Return the budgets that keep a key of a limit paused. The answer of `limits.resume` does not show its keys."""
@@ -224,7 +242,7 @@ class FormHandler:
         try:
             if problem.kind == "not-confirmed":
                 form = _parse_form(name, data, zone_name(request))
-                return await self._confirmation_page(request, visitor, form, refusal, problem.status)
+                return await self._confirmation_page(request, visitor, form, Ledger(), refusal, problem.status)
             back = safe_path(str(data.get("back", ROOT)))
             return await self._layout.render_refusal(request, visitor, back, refusal, problem.status)
         except (HttpProblem, ReletError):
@@ -246,14 +264,21 @@ class FormHandler:
         return await self._layout.read(visitor, undo)
 
     async def _confirmation_page(
-        self, request: Request, visitor: Visitor, form: Form, refusal: Refusal = NO_REFUSAL, status: int = 200
+        self,
+        request: Request,
+        visitor: Visitor,
+        form: Form,
+        ledger: Ledger,
+        refusal: Refusal = NO_REFUSAL,
+        status: int = 200,
     ) -> Response:
-        preview = await self._preview(visitor, form) if form.has_preview else None
-        if preview and not (preview["matched"] or preview.get("more")):
+        preview = await self._preview(visitor, form, ledger) if form.has_preview else None
+        if preview and not (preview["matched"] or preview.get("more") or describe(ledger)):
             return redirect_with_flash(
                 request, form.back, f"The action “{form.verb}” applies to none of these jobs, so nothing was done."
             )
         input_fields = form.operation.input_type.__struct_fields__
+        reason = next((name for name in ("reason", "note") if name in input_fields), "note_for_audit")
         return self._layout.render_interim(
             request,
             visitor,
@@ -263,29 +288,49 @@ class FormHandler:
             title="Confirm",
             form=form,
             preview=preview,
+            job=await self._layout.read(visitor, partial(_named_job, form)),
             label=confirm_label(form.verb, preview),
-            notes=confirm_notes(form.verb, preview or {}),
+            notes=describe(ledger),
+            can_undo=not (ledger.irreversible or ledger.is_partial),
+            repeated=[
+                pair for pair in form.submitted if pair[0] not in (*_CONFIRMATION_FIELDS, *_FLOW_CHOICES, reason)
+            ],
+            bounds=_bounds_of(form, preview, ledger),
+            choices=_other_choices(form, ledger),
             matching=str(PageQuery.of(form.fields)),
             typed=preview is not None and _needs_typed_confirmation(preview),
-            reason=next((name for name in ("reason", "note") if name in input_fields), "note_for_audit"),
+            reason=reason,
         )
 
-    async def _preview(self, visitor: Visitor, form: Form) -> dict[str, Any]:
-        bulk = form.operation is bulk_actions.start
-        operation, params = (
-            (bulk_actions.preview, form.to_input()) if bulk else (form.operation, form.to_input(dry_run=True))
-        )
-        answer = msgspec.json.decode((await perform(self._layout.pool, operation, visitor, params))[1])
+    async def _preview(self, visitor: Visitor, form: Form, ledger: Ledger) -> dict[str, Any]:
+        """Return the result of a dry run, with the numbers of jobs that are `matched` and `changing`, and its time `at`."""
+        operation, overrides = form.operation, {"dry_run": True}
+        if operation is bulk_actions.start:  # The confirmation of a retry offers to restore the dependents.
+            operation, overrides = bulk_actions.preview, {"dependents": True}
+        now = await self._layout.read(visitor, lambda page_request: page_request.call.store.now())
+        _, body = await perform(self._layout.pool, operation, visitor, form.to_input(**overrides), ledger=ledger)
+        answer = msgspec.json.decode(body)
+        if "matched" in answer:
+            return {"changing": answer["matched"] - answer["skipped"], **answer}
         matched = 1 if "steps" in answer else answer.get("purged", len(answer.get("jobs", ())))
-        return {"matched": matched, **answer}
+        return {"matched": matched, "changing": matched, "at": time_text(now), **answer}
 
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
-        if form.typed != form.verb and _needs_typed_confirmation(preview := await self._preview(visitor, form)):
+        is_small = form.confirmed_jobs is not None and len(form.confirmed_jobs) <= TYPE_TO_CONFIRM_ABOVE
+        if form.typed == form.verb or is_small:
+            return
+        if _needs_typed_confirmation(preview := await self._preview(visitor, form, Ledger())):
             confirmation_prompt = f"{preview['matched']:,} jobs match. Type {form.verb!r} to confirm. Nothing was done."
             raise HttpProblem("not-confirmed", 400, confirmation_prompt)
 
     def _result_response(
-        self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: UndoForm | None
+        self,
+        request: Request,
+        visitor: Visitor,
+        form: Form,
+        answer: dict[str, Any],
+        undo: UndoForm | None,
+        omissions: Sequence[str],
     ) -> Response:
         if form.operation.noun == "bulk":
             return _bulk_result_response(request, form, answer)
@@ -298,7 +343,7 @@ class FormHandler:
                 else "No job was created, because this job already has the same unique key."
             )
             return redirect_with_flash(request, f"{ROOT}/jobs/{quote(answer['id'])}", message)
-        message = result_message(form.operation, form.verb, form.fields, answer, form.time)
+        message = " ".join([result_message(form.operation, form.verb, form.fields, answer, form.time), *omissions])
         return redirect_with_flash(request, form.back, message, None if answer.get("why") else undo)
 
 
@@ -310,19 +355,44 @@ def _with_warning(form: Form, request: PageRequest) -> Form:
     )
 
 
-def _with_undo_warning(form: Form, request: PageRequest) -> Form:
-    params = form.to_input()
-    store = request.call.store
-    job_id = None
-    if isinstance(params, lines.SkipHead):
-        job_id = lines.require_head(request.call, params).id
-    elif isinstance(params, jobs.CancelJob) and not params.keep_steps:
-        job_id = require_job(store, params.id).id
-    return replace(form, warning=undo_warning(count_flows_to_undo(store, job_id))) if job_id else form
+def _named_job(form: Form, request: PageRequest) -> JobInfo | None:
+    """Return the job that a form is about, if there is one and the user may see it."""
+    submitted = dict(form.submitted)
+    is_about_job = form.operation.noun in ("jobs", "dead", "flows", "lines")
+    job_id = next((submitted[name] for name in ("id", "head", "flow") if submitted.get(name)), None)
+    return (
+        request.read("jobs.show", id=job_id, logs=0).job
+        if is_about_job and job_id and request.may("jobs.show")
+        else None
+    )
+
+
+def _bounds_of(form: Form, preview: Mapping[str, Any] | None, ledger: Ledger) -> dict[str, str]:
+    """Return the hidden fields that keep a confirmed action to what its confirmation has shown."""
+    bounds = {name: form.fields[name] for name in _FLOW_CHOICES if name in form.fields}
+    if count(ledger, Effect.FLOW_SPARED):
+        bounds = {"spare_flows": "true"}
+    if preview and "as_of" in form.operation.input_type.__struct_fields__:
+        bounds["as_of"] = preview["at"]
+    if preview and not preview.get("more") and 0 < len(ledger.previewed) <= MAX_CONFIRMED_JOBS:
+        bounds["confirmed"] = Confirmed.of(ledger.previewed).packed.hex()
+    return bounds
+
+
+def _other_choices(form: Form, ledger: Ledger) -> dict[str, str]:
+    """Return the buttons that lead to the confirmation of another choice for flows with steps to undo, by field."""
+    if "keep_steps" not in form.operation.input_type.__struct_fields__:
+        return {}
+    if count(ledger, Effect.FLOW_SPARED):
+        return {
+            "undo_steps": "Include the flows, and undo their steps",
+            "keep_steps": "Include the flows, and keep their steps",
+        }
+    return {"keep_steps": "Keep the steps instead"} if count(ledger, Effect.STEPS_UNDONE) else {}
 
 
 def _needs_typed_confirmation(preview: Mapping[str, Any]) -> bool:
-    return preview["matched"] > TYPE_TO_CONFIRM_ABOVE or bool(preview.get("more"))
+    return preview["changing"] > TYPE_TO_CONFIRM_ABOVE or bool(preview.get("more"))
 
 
 def _bulk_result_response(request: Request, form: Form, action: Mapping[str, Any]) -> Response:
@@ -381,4 +451,15 @@ def _parse_form(name: str, data: FormData, zone: str) -> Form:
         confirmed=data.get("sure") == "yes",
         typed=str(data.get("typed", "")).strip().lower(),
         reason=str(data.get("reason") or data.get("note") or data.get("note_for_audit") or "")[:2_000],
+        submitted=[(field, str(value)) for field, value in data.multi_items()],
+        confirmed_jobs=_confirmed_jobs(data),
     )
+
+
+def _confirmed_jobs(data: FormData) -> Confirmed | None:
+    try:
+        return Confirmed(bytes.fromhex(str(data["confirmed"]))) if "confirmed" in data else None
+    except ValueError:
+        raise invalid(
+            "The confirmation is damaged, so nothing was done. Go back, and choose the action again."
+        ) from None

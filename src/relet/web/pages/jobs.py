@@ -15,10 +15,11 @@ from relet.errors import UsageError
 from relet.formats.redact import is_secret_name, redact, redact_signature
 from relet.job.state import ENDED, State
 from relet.operations import jobs
-from relet.operations.bulk_changes import BulkRequest, kind_of
+from relet.operations.change_run import ChangeRequest
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.operations.perform import InvalidInput, check_permission
 from relet.operations.stored_names import stored_names
+from relet.operations.verbs import verb_of
 from relet.operations.visitor import Visitor
 from relet.records.admin import SavedView
 from relet.rules.limits.customer import ARGS, CUSTOMER, TENANT
@@ -120,7 +121,7 @@ def _bulk_actions(request: PageRequest, search: PageQuery, state: str) -> dict[s
     )
     query = JobQuery(state=State.DEAD if state == "dead" else None)
     left_out = "resolve" if search.fields.get("resolved") == "true" else "reopen"
-    verbs = {name: kind_of(BulkRequest(name, query)) for name in _BULK_ACTIONS if name != left_out}
+    verbs = {name: verb_of(ChangeRequest(name, query)) for name in _BULK_ACTIONS if name != left_out}
     applicable = {
         name: [candidate for candidate in verb.states if candidate in possible] for name, verb in verbs.items()
     }

@@ -12,12 +12,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from relet.formats.moment import is_now
-from relet.operations.bulk_changes import BULK_KINDS
-from relet.operations.cancels import undo_warning
 from relet.operations.operation import AnyOperation
-from relet.operations.queues import describe_skipped
-from relet.operations.repeats import interruption_notes
-from relet.operations.retries import still_cancelled_text
+from relet.operations.verbs import VERBS
 from relet.records.admin import HoldChange
 from relet.records.dead import DeadJob
 from relet.records.formatting import plural
@@ -30,7 +26,7 @@ from relet.web.pages.page import PageRequest
 
 
 _PAST_TENSES = {
-    **{name: verb.past for name, verb in BULK_KINDS.items()},
+    **{name: verb.past for name, verb in VERBS.items() if name not in ("purge", "release")},
     **dict.fromkeys(("set", "put"), "saved"),
     "run": "enqueued again",
     "stop": "is stopping",
@@ -57,19 +53,8 @@ def past_tense(verb: str) -> str:
 
 def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
     """Return the label of a confirmation button, such as "Cancel 2,500 jobs"."""
-    jobs = ""
-    if preview:
-        count = preview["matched"] - preview.get("interrupted_skipped", 0)
-        jobs = f" {'at least ' if preview.get('more') else ''}{plural(count, 'job')}"
+    jobs = f" {'at least ' if preview.get('more') else ''}{plural(preview['changing'], 'job')}" if preview else ""
     return f"Run{jobs} again" if verb in ("again", "run") else f"{verb.capitalize()}{jobs}"
-
-
-def confirm_notes(verb: str, preview: Mapping[str, Any]) -> list[str]:
-    """Return what a confirmation says about the flows that it can undo, or the interrupted jobs among its matches."""
-    if warning := undo_warning(preview.get("flows_to_undo", 0), is_partial=bool(preview.get("more"))):
-        return [warning]
-    skipped = preview.get("interrupted_skipped", 0)
-    return interruption_notes(skipped, preview.get("interrupted_included", 0), is_retry=verb == "retry")
 
 
 def result_message(
@@ -78,11 +63,10 @@ def result_message(
     """Return the flash message for an action's result. `time` is the time that the user entered, formatted for display."""
     if why := answer.get("why"):
         return f"That did not work: {why}."
-    cancelled = f" {still_cancelled_text(count)}." if (count := answer.get("still_cancelled")) else ""
     if message := _FIXED_MESSAGES.get(operation.name) or _count_message(verb, answer):
-        return message + cancelled
+        return message
     sentences = (_change(operation, verb, fields, answer, time) + ".", _affected_jobs_text(operation, answer))
-    return " ".join(filter(None, sentences)) + cancelled
+    return " ".join(filter(None, sentences))
 
 
 def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:
@@ -143,12 +127,7 @@ def _count_message(verb: str, answer: Mapping[str, Any]) -> str:
     if "causes" in answer:
         letters = f"; {plural(answer['jobs'], 'dead letter')} {'resolved' if verb == 'mute' else 'reopened'}"
         return f"{plural(answer['causes'], 'cause')} {past_tense(verb)}{letters if answer['jobs'] else ''}."
-    return _purge_text(answer) if "purged" in answer else ""
-
-
-def _purge_text(answer: Mapping[str, Any]) -> str:
-    text = f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled."
-    return f"{text} {describe_skipped(answer['skipped'])}" if answer["skipped"] else text
+    return f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled." if "purged" in answer else ""
 
 
 # ── Undo ──
