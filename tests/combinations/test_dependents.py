@@ -64,7 +64,7 @@ def test_chain_goes_on_and_passes_its_results(shop: Shop):
 def test_plain_retry_says_how_many_jobs_stay_cancelled(shop: Shop, caplog: pytest.LogCaptureFixture):
     first, *_ = shop.run_chain("bad", "b", "c")
     assert shop.app.dead.retry(first.id) == 2
-    assert "2 dependent jobs stay cancelled" in caplog.text
+    assert "leaves 2 dependent jobs cancelled" in caplog.text
     assert shop.work() == ["bad"]
 
 

@@ -220,7 +220,7 @@ def test_batch_counts_a_job_that_is_cancelled_while_being_enqueued(stage: Stage)
 
 
 @pytest.mark.parametrize("behind_another_job", [False, True])
-def test_dead_flow_can_be_undone_and_retried_while_another_job_waits_for_it(stage: Stage, behind_another_job: bool):
+def test_dead_flow_can_be_undone_while_another_job_waits_for_it(stage: Stage, behind_another_job: bool):
     """The waiting job has the same order key as the flow, so it must not get ahead of the undo."""
     with stage.player() as play:
         play.enqueue(call("flow", task="flow", does="fail", order="line1", order_on_dead="continue"))
@@ -237,7 +237,7 @@ def test_dead_flow_can_be_undone_and_retried_while_another_job_waits_for_it(stag
 
         play.retry("flow")
 
-        assert play.refusal is None
+        assert "because it was undone" in str(play.refusal)
 
 
 @pytest.mark.parametrize("does", ["sleep", "reject"])

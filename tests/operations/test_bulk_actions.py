@@ -128,7 +128,8 @@ def test_undoing_a_bulk_cancel_restores_the_job_with_its_tenant_tags_and_due_tim
     action = app.bulk.start("cancel", tenant="gold")
     assert (action.state, action.done, states(app, "b")) == ("done", 2, ["ready"])
     action = app.bulk.undo(action.id)
-    assert (action.state, action.undone, action.kept, action.undoable) == ("undone", 1, 1, False)
+    assert (action.state, action.undone, action.kept, action.undoable) == ("undone", 2, 0, False)
+    assert states(app, "child") == ["cancelled", "waiting"]
     (back,) = app.jobs.list(tenant="gold", state="scheduled")
     assert (back.args, back.tags, back.run_at) == (was.args, was.tags, was.run_at)
     with pytest.raises(Refused, match="already been undone"):

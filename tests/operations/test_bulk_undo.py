@@ -168,7 +168,7 @@ def test_job_cancelled_by_two_bulk_actions_is_restored_only_once(app: App):
 
 def test_flow_cancelled_by_a_bulk_action_runs_its_undo_actions(app: App, refunds: list[str]):
     assert app.bulk.preview("cancel", task="order.undo").matched == 1
-    action = app.bulk.start("cancel", queue="default")
+    action = app.bulk.start("cancel", queue="default", undo_steps=True)
     work_off(app)
     assert (refunds, action.selected) == (["acme"], 1)
 

@@ -1,4 +1,4 @@
-"""Every interface says how many flows a cancellation can undo, and commands and HTTP can keep the steps instead."""
+"""No interface undoes a flow unasked. Each says which steps a cancel reverses, and can keep them instead."""
 
 import json
 import re
@@ -7,15 +7,17 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
+from relet.errors import Refused, UsageError
 from tests.app.work import work_off
 from tests.support.commands import run_command
+from tests.support.forms import choose, confirm, main_text, submit
 from tests.web.conftest import bearer, token
 from tests.work.flows.test_keep_steps import Shop
 
 __all__ = ["bearer", "token"]
 
-WARNING = "This cancellation can undo the finished steps of 2 flows."
-ADVICE = "To keep them, use: relet jobs cancel --keep-steps"
+WARNING = "This can undo the finished steps of 2 flows. In checkout, `charge` will be reversed by `refund`."
+ADVICE = "To keep those steps, use --keep-steps."
 
 
 @pytest.fixture
@@ -42,30 +44,41 @@ def site(app):
 
 @pytest.fixture
 def cli(app, ids, capsys):
-    def run(command):
-        status = run_command(*command.format(**ids).split(), "--url", app.url)
+    def run(command, status=0):
+        ended = run_command(*command.format(**ids).split(), "--url", app.url)
         said = capsys.readouterr()
-        assert status == 0, said
+        assert ended == status, said
         return said
 
     return run
 
 
-PREVIEWS = [
+BY_FILTER = [
     "jobs cancel --all",
-    "jobs cancel {ship}",
-    "jobs cancel {checkout} {fulfil}",
     "bulk start cancel --task ship",
     "queues purge default",
     "queues purge orders",
     "queues purge default orders",
 ]
+PREVIEWS = ["jobs cancel {ship}", "jobs cancel {checkout} {fulfil}", *(f"{each} --undo-steps" for each in BY_FILTER)]
+
+
+def refunds(app):
+    """Run the workers, and return the number of refunds that they have made."""
+    work_off(app)
+    undo_jobs = app.jobs.list(state="succeeded")
+    return sum(len(app.flows.show(job.id).steps) for job in undo_jobs if job.task.endswith(".undo"))
+
+
+def cancelled(app):
+    return {job.task for job in app.jobs.list(state="cancelled")}
 
 
 @pytest.mark.parametrize("command", PREVIEWS)
 def test_preview_counts_each_flow_once(cli, command):
     said = cli(f"{command} --dry-run --json")
-    assert f"{WARNING} {ADVICE}" in said.err
+    assert WARNING in said.err
+    assert ADVICE in said.err
     assert json.loads(said.out)["flows_to_undo"] == 2
 
 
@@ -97,7 +110,7 @@ def test_command_lists_and_audits_all_that_keep_steps_ends(app, cli, ids):
 
 def test_command_refuses_no_job_that_an_earlier_request_has_reached(cli, monkeypatch):
     monkeypatch.setattr("relet.cli.admin.selection.MAX_IDS_PER_CALL", 1)
-    assert cli("jobs cancel {ship} {checkout} --keep-steps").err.endswith("cancelled 3 jobs\n")
+    assert cli("jobs cancel {ship} {checkout} --keep-steps").err.startswith("cancelled 3 jobs\n")
 
 
 @pytest.mark.parametrize(("path", "count"), [("/jobs/{ship}/cancel", "also_cancelled"), ("/jobs/cancel", "done")])
@@ -116,11 +129,101 @@ def test_http_keeps_steps_with_the_right_to_cancel(app, ids, bearer, path, count
     assert [job.task for job in app.jobs.walk() if job.state != "cancelled"] == ["charge"]
 
 
-@pytest.mark.parametrize("path", ["/queues/default/purge", "/bulk"])
-def test_purge_and_stored_bulk_action_refuse_keep_steps(app, site, path):
-    body = {"verb": "cancel", "all": True} if path == "/bulk" else {}
-    assert "keep_steps" in site.post("/api/v1" + path, json=body | {"keep_steps": True}).json()["detail"]
-    assert app.jobs.list(state="cancelled") == []
+@pytest.mark.parametrize("command", BY_FILTER)
+@pytest.mark.parametrize(("flag", "status"), [("", 4), ("--spare-flows", 0)])
+def test_command_spares_flows_and_fails_unless_that_is_chosen(app, cli, command, flag, status):
+    assert "This spares 2 flows with steps to undo" in cli(f"{command} --yes {flag}", status).err
+    assert refunds(app) == 0
+    assert cancelled(app) <= {"charge"}
+
+
+@pytest.mark.parametrize("command", BY_FILTER)
+@pytest.mark.parametrize(("flag", "expected"), [("--undo-steps", 2), ("--keep-steps", 0)])
+def test_command_cancels_flows_as_chosen(app, cli, command, flag, expected):
+    cli(f"{command} --yes {flag}")
+    assert refunds(app) == expected
+    assert all(job.state.ended for job in app.jobs.walk() if job.task in ("checkout", "fulfil", "ship"))
+
+
+CALLS = {
+    "cancel": lambda app, **choice: app.jobs.cancel(queue="default", **choice),
+    "purge": lambda app, **choice: app.queues["default"].purge(**choice),
+    "bulk": lambda app, **choice: app.bulk.start("cancel", queue="default", **choice).done,
+}
+
+
+@pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
+def test_python_cancels_the_rest_and_raises_unless_it_has_chosen(app, call):
+    app.enqueue_by_name("mail", {})
+    with pytest.raises(Refused, match=r"Spared 2 flows .* undo_steps"):
+        call(app)
+    assert (refunds(app), cancelled(app)) == (0, {"mail"})
+    assert call(app, spare_flows=True) == 0
+    with pytest.raises(UsageError, match="only one"):
+        call(app, undo_steps=True, keep_steps=True)
+    assert call(app, undo_steps=True) == 2
+    assert refunds(app) == 2
+
+
+def test_bulk_cancel_raises_before_its_steps_have_met_a_flow(app, monkeypatch):
+    monkeypatch.setattr("relet.operations.bulk_actions.FOREGROUND_TIME_US", 0)
+    with pytest.raises(Refused, match="Spared 2 flows"):
+        app.bulk.start("cancel", queue="default")
+
+
+def test_unique_key_names_its_flow(app):
+    app.tasks["fulfil"].options(unique="order:3").enqueue(3)
+    work_off(app)
+    assert app.jobs.cancel(unique="order:3") == 1
+    assert refunds(app) == 1
+
+
+def test_flow_without_steps_to_undo_is_cancelled_unasked(app):
+    app.tasks["checkout"].options(queue="new").enqueue(3)
+    assert app.queues["new"].purge() == 1
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [("/queues/default/purge", {}), ("/jobs/cancel", {"all": True}), ("/bulk", {"verb": "cancel", "all": True})],
+)
+def test_http_fails_unless_it_has_chosen(app, site, path, body):
+    refusal = site.post("/api/v1" + path, json=body | {"keep_steps": False})
+    assert (refusal.status_code, refunds(app)) == (409, 0)
+    assert "Spared 2 flows" in refusal.json()["detail"]
+    assert site.post("/api/v1" + path, json=body | {"keep_steps": True}).is_success
+    assert (refunds(app), cancelled(app) - {"charge"}) == (0, {"checkout", "fulfil", "ship"})
+
+
+@pytest.mark.parametrize(
+    ("operation", "fields"),
+    [("bulk.start", {"verb": "cancel", "queue": "default"}), ("queues.purge", {"name": "default"})],
+)
+@pytest.mark.parametrize(
+    ("choice", "said", "expected"),
+    [
+        ("", "a cancel would reverse `charge` by `refund`", (0, False)),
+        ("undo_steps", "`charge` will be reversed by `refund`", (2, True)),
+        ("keep_steps", "`charge` can no longer be reversed by `refund`", (0, True)),
+    ],
+)
+def test_dashboard_lets_the_operator_choose(app, site, operation, fields, choice, said, expected):
+    app.enqueue_by_name("mail", {})
+    page = submit(site, operation, **fields)
+    if choice:
+        page = choose(site, page, choice)
+    assert said in main_text(page)
+    assert cancelled(app) == set()
+    assert confirm(site, page).status_code == 200
+    assert "mail" in cancelled(app)
+    assert (refunds(app), "ship" in cancelled(app)) == expected
+
+
+def test_dashboard_can_keep_the_steps_of_one_flow(app, site, ids):
+    page = submit(site, "jobs.cancel", id=ids["checkout"])
+    assert "checkout order" in main_text(page).replace('{"', "").replace("=", " ").replace(":", " ")
+    confirm(site, choose(site, page, "keep_steps"))
+    assert (refunds(app), cancelled(app)) == (0, {"checkout", "fulfil", "ship"})
 
 
 @pytest.mark.parametrize(
@@ -129,10 +232,10 @@ def test_purge_and_stored_bulk_action_refuse_keep_steps(app, site, path):
         ("jobs.cancel", {"id": "{ship}"}, True),
         ("jobs.cancel", {"id": "{charge}"}, False),
         ("lines.skip", {"key": "ann"}, True),
-        ("bulk.start", {"verb": "cancel", "queue": "default", "pending": "true"}, True),
+        ("bulk.start", {"verb": "cancel", "queue": "default", "pending": "true", "undo_steps": "true"}, True),
         ("bulk.start", {"verb": "prioritize", "queue": "default", "priority": "high"}, False),
-        ("jobs.cancel-matching", {"task": "ship"}, True),
-        ("queues.purge", {"name": "orders"}, True),
+        ("jobs.cancel-matching", {"task": "ship", "undo_steps": "true"}, True),
+        ("queues.purge", {"name": "orders", "undo_steps": "true"}, True),
     ],
 )
 def test_dashboard_confirmation_counts_the_flows(site, ids, operation, fields, warns):

@@ -17,6 +17,7 @@ from relet import App, Context, Flow, Reject, Retry
 from relet.errors import NotFound, Refused
 from tests.app.work import work_off
 from tests.support.commands import run_command
+from tests.support.forms import asks, confirm
 from tests.support.waiting import until
 
 PAGES = "/admin/workers"
@@ -129,10 +130,8 @@ def test_event_for_a_flow_can_be_emitted_from_the_python_api_cli_http_api_and_da
     inputs = {name.rpartition(":")[2]: name for name in re.findall(r'name="(value:[^"]*)"', page)}
     typed = {"approved": "false", "code": "007", "days": "03", "plan": ""}
     form = {"event": "form", "csrf": re.findall(r'name="csrf" value="(.*?)"', page)[0]}
-    assert (
-        "reached 1 waiting flow"
-        in site.post(f"{PAGES}/do/flows.emit", data=form | {inputs[k]: typed[k] for k in typed}).text
-    )
+    confirmation = site.post(f"{PAGES}/do/flows.emit", data=form | {inputs[k]: typed[k] for k in typed})
+    assert "reached 1 waiting flow" in confirm(site, confirmation).text
     with app.worker():
         assert [job.result("60s") for job in jobs] == [*[Decision(True)] * 3, Decision(False, "007", 3)]
     assert app.flows.show(jobs[0].id).steps[1].detail == "emitted by ann"
@@ -239,9 +238,10 @@ def test_repeated_retry_from_a_step_needs_again(app, cli, site, interface):
             page = site.get(f"{PAGES}/jobs/{job.id}").text
             assert 'name="again"' in page
             form = hidden_fields(page, "dead.retry-from") | {"step": "quote"} | ({"again": "true"} if again else {})
-            confirmation = site.post(f"{PAGES}/do/dead.retry-from", data=form).text
-            answer = site.post(f"{PAGES}/do/dead.retry-from", data=hidden_fields(confirmation, "dead.retry-from"))
-            assert ("has already been retried" in answer.text) != again
+            answer = site.post(f"{PAGES}/do/dead.retry-from", data=form)
+            assert asks(answer) == again != ("has already been retried" in answer.text)
+            if again:
+                confirm(site, answer)
         with app._shared_store.use() as store:
             store.promote(1)
         work_off(app)

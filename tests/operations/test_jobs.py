@@ -13,13 +13,8 @@ from starlette.testclient import TestClient
 
 from relet import App, Context
 from relet.cli import main
-from relet.clock import Ids
 from relet.errors import NotFound, Refused, UsageError
-from relet.operations import jobs
-from relet.operations.operation import Invocation
-from relet.operations.perform import convert_input, perform
 from relet.web.site import make_site
-from relet.web.visitor import Role, Visitor
 from tests.app.work import work_off
 
 
@@ -69,17 +64,6 @@ def test_job_page_shows_tags(app: App) -> None:
     job = app.enqueue_by_name("send", {}, tags={"customer": "ada"})
     with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
         assert "customer=ada" in client.get(f"/admin/workers/jobs/{job.id}").text
-
-
-def test_cancelling_by_filter_affects_only_the_jobs_that_the_user_confirmed(app: App) -> None:
-    agreed, later = (app.enqueue_by_name("send", {}, queue="mail") for _ in range(2))
-    with app._shared_store.use() as store:
-        call = Invocation(
-            app, store, Visitor("ann", Role.ADMIN, "cli"), Ids(app.clock).job(), confirmed_ids={str(agreed.id)}
-        )
-        answer = perform(call, jobs.cancel_many, convert_input({"queue": "mail"}, jobs.cancel_many.input_type))
-    assert (answer.matched, answer.done) == (1, 1)
-    assert (agreed.state, later.state) == ("cancelled", "ready")
 
 
 def test_cancel_accepts_a_job_id_as_a_string_and_rejects_a_string_that_is_not_an_id(app: App) -> None:

@@ -147,7 +147,8 @@ def test_filter_retries_a_flow_once_its_child_has_succeeded(shop):
     basket = shop.basket.enqueue(1)
     shop.kill()
     shop.work()
-    assert shop.app.dead.retry_all(reason="interrupted") == 1
+    assert shop.app.dead.retry_all(reason="interrupted") == shop.app.dead.retry_all(task="pay") == 0
+    shop.app.dead.retry(shop.app.dead.list(task="pay")[0].id)
     assert shop.work() == [1]
 
     assert shop.app.dead.retry_all() == 2

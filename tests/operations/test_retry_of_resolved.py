@@ -7,6 +7,7 @@ from starlette.testclient import TestClient
 
 from relet import Flow, JobFailed, Reject
 from relet.clock import Ids
+from relet.errors import Refused
 from relet.operations import bulk_actions, bulk_steps
 from tests.operations.test_repeats import RETRIES, Shop
 from tests.work.flows.conftest import app, bed, flows_postgres, one_engine, t
@@ -82,16 +83,11 @@ def test_filter_skips_the_flows_that_would_retry_a_resolved_child(shop, way):
     assert shop.work() == [1]
 
 
-@pytest.mark.parametrize("has_undo", [True, False], ids=["was undone", "has handled the failure"])
-def test_filter_retries_a_flow_that_no_longer_uses_its_resolved_child(shop, has_undo):
+def test_filter_retries_a_flow_that_no_longer_uses_its_resolved_child(shop):
     @shop.app.task(name="order")
     def order(flow: Flow) -> None:
-        if has_undo:
-            flow.run(shop.app.tasks["refund"].call(None), undo=shop.app.tasks["refund"])
+        with suppress(JobFailed):
             flow.run(shop.pay.call(1))
-        else:
-            with suppress(JobFailed):
-                flow.run(shop.pay.call(1))
         flow.run(ship.call())
 
     @shop.app.task(name="ship")
@@ -102,7 +98,7 @@ def test_filter_retries_a_flow_that_no_longer_uses_its_resolved_child(shop, has_
     resolve_failed_payment(shop)
 
     assert shop.app.dead.retry_all(task="order") == 1
-    assert shop.work() == ([1] if has_undo else [])
+    assert shop.work() == []
 
 
 def test_bulk_retry_skips_a_dead_letter_that_is_resolved_while_it_runs(shop, t, monkeypatch):
@@ -121,8 +117,11 @@ def test_bulk_retry_skips_a_dead_letter_that_is_resolved_while_it_runs(shop, t, 
 
 
 @one_engine
-def test_line_retries_its_resolved_head(shop):
-    shop.pay.options(order="ann").enqueue(1)
+def test_line_retries_its_resolved_head_only_if_it_is_named(shop):
+    head = shop.pay.options(order="ann").enqueue(1)
     resolve_failed_payment(shop)
-    shop.app.lines["ann"].retry()
+    with pytest.raises(Refused, match="marked as resolved"):
+        shop.app.lines["ann"].retry()
+    assert shop.work() == []
+    shop.app.lines["ann"].retry(head=head.id)
     assert shop.work() == [1]

@@ -93,9 +93,13 @@ def test_lists_and_bulk_actions_find_what_a_plain_statement_finds(app: App, monk
     for query in QUERIES:
         expected = plainly(app, query)
         assert [job.id for job in iterate_items(app, jobs.ls, lambda page: page.jobs, **query)] == ids(expected), query
-        for operation, rule in ((jobs.delete_many, jobs.DELETE), (jobs.cancel_many, jobs.CANCEL)):
+        unfinished = (State.WAITING, State.SCHEDULED, State.READY, State.RUNNING)
+        for operation, states in (
+            (jobs.delete_many, (State.SUCCEEDED, State.CANCELLED)),
+            (jobs.cancel_many, unfinished),
+        ):
             selected = [UUID(change.id) for change in run_and_collect(app, operation, dry_run=True, **query)]
-            assert selected == [job_id for state in rule.states for job_id in ids(expected, state)], query
+            assert sorted(selected) == sorted(job_id for state in states for job_id in ids(expected, state)), query
         if query.keys() <= {"task", "queue", "customer", "error", "search"}:
             latest_first = sorted(ids(expected, State.DEAD), key=lambda id_: app.dead.get(id_).failed_at, reverse=True)
             assert [letter.id for letter in app.dead.walk(**query)] == latest_first, query

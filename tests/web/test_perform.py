@@ -24,6 +24,10 @@ ANN_IN_BROWSER = Visitor("ann", Role.OPERATOR, "browser")
 API = "/api/v1"
 
 
+def changed(name: str) -> Change:
+    return Change(id=name, done=True, did="done", state=None, why="")
+
+
 @pytest.fixture
 def pool(app: App) -> Iterator[RequestPool]:
     pool = RequestPool(app)
@@ -38,7 +42,7 @@ def test_concurrent_requests_with_same_idempotency_key_run_once(pool: RequestPoo
         runs.append(1)
         begun.set()
         assert go_on.wait(100)
-        return bulk.done("it", "done")
+        return changed("it")
 
     act = Operation("things.do", "POST", "/things", Role.OPERATOR, slow)
 
@@ -60,7 +64,7 @@ def test_idempotency_keys_of_different_callers_do_not_collide(pool: RequestPool)
 
     def note(call: Invocation, _given: Input) -> Change:
         runs.append(f"{call.visitor.via} {call.visitor.name}")
-        return bulk.done(str(len(runs)), "done")
+        return changed(str(len(runs)))
 
     act = Operation("things.do", "POST", "/things", Role.OPERATOR, note)
 
@@ -97,7 +101,7 @@ def test_failed_request_can_be_retried_with_same_idempotency_key(pool: RequestPo
         runs.append(1)
         if len(runs) == 1:
             raise StoreUnavailable("It went away.")
-        return bulk.done("it", "done")
+        return changed("it")
 
     act = Operation("things.do", "POST", "/things", Role.OPERATOR, fails_once)
 
@@ -112,15 +116,10 @@ def test_failed_request_can_be_retried_with_same_idempotency_key(pool: RequestPo
 
 
 def test_audit_log_records_how_many_items_were_changed_when_a_bulk_action_fails_halfway(app: App, pool: RequestPool):
-    def change(one: int) -> Change:
-        if one == 2:
-            raise StoreUnavailable("It went away.")
-        return bulk.done(str(one), "changed")
-
     def many(call: Invocation, _given: Input) -> Changes:
-        return bulk.apply_to_each(
-            call, [bulk.Part(range(5))], change, lambda one: bulk.refused(str(one), ""), dry_run=False
-        )
+        with bulk.counting(call) as count:
+            count(2)
+            raise StoreUnavailable("It went away.")
 
     act = Operation("things.change", "POST", "/things", Role.OPERATOR, many)
     with pytest.raises(

@@ -18,11 +18,11 @@ from relet.operations.bulk_steps import (
 )
 from relet.operations.cancels import spares_flows
 from relet.operations.change_run import ChangeRequest, ChangeRun, refused
-from relet.operations.direct_changes import note_results, rehearse_batch
-from relet.operations.effects import with_effects
+from relet.operations.direct_changes import rehearse_batch, report_results
 from relet.operations.operation import Invocation
 from relet.operations.verbs import check_jobs, verb_of
 from relet.records.admin import BulkPreview
+from relet.records.effects import with_effects
 from relet.records.jobs import Change, JobInfo
 from relet.store.db.ledger import Effect, Ledger
 from relet.store.port.admin import BulkItem
@@ -46,7 +46,7 @@ def preview_of(call: Invocation, request: ChangeRequest, now: int, limit_us: int
         rows, changes = check_jobs(run, matches)
         if rows:
             changes += rehearse_batch(call, verb_of(request), rows, partial(_change_and_undo, run, rows, ledger))
-        note_results(call, changes, dry_run=True)
+        report_results(call, changes, dry_run=True)
         examples = [*examples, *(row for row in rows if row.id in ledger.previewed)][:MAX_EXAMPLES]
     ledger.is_partial |= more
     return with_effects(

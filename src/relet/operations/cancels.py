@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from typing import Protocol
 
 from relet.errors import Refused, UsageError
 from relet.job.job import options_of
 from relet.job.state import State
 from relet.operations.change_run import ChangeRequest, ChangeRun, ids_of, outcome, refused
-from relet.operations.effects import count
 from relet.operations.matching import PENDING_STATES, is_undo, required_value
-from relet.operations.operation import Invocation
+from relet.operations.operation import Input, Invocation
+from relet.records.effects import count
 from relet.records.formatting import plural
 from relet.records.jobs import Change
 from relet.store.db.ledger import Effect, note, note_steps
@@ -24,21 +23,10 @@ MAX_FAMILY_JOBS = 1_000
 """The most jobs that `keep_steps` cancels in one transaction, unless they all belong to one selected job's family."""
 
 
-class FlowChoice(Protocol):
-    """The input fields that say what a cancel does to flows with steps to undo."""
-
-    @property
-    def keep_steps(self) -> bool | None: ...
-    @property
-    def undo_steps(self) -> bool | None: ...
-    @property
-    def spare_flows(self) -> bool | None: ...
-
-
-def choice_of(params: FlowChoice) -> str:
+def choice_of(params: Input) -> str:
     """Return the value for `ChangeRequest.flows`. Raises UsageError if the caller has made several choices."""
-    choices = {"keep": params.keep_steps, "undo": params.undo_steps, "spare": params.spare_flows}
-    chosen = [choice for choice, is_set in choices.items() if is_set]
+    choices = {"keep_steps": "keep", "undo_steps": "undo", "spare_flows": "spare"}
+    chosen = [choice for field, choice in choices.items() if getattr(params, field)]
     if len(chosen) > 1:
         raise UsageError("Choose only one of keep_steps, undo_steps and spare_flows. Nothing was done.")
     return chosen[0] if chosen else ""
@@ -72,7 +60,7 @@ def without_undo_jobs(store: Store, request: ChangeRequest, rows: Sequence[JobRo
         flow = flow_id and store.insights.flow(bytes.fromhex(flow_id))
         return bool(flow and flow.undoes)
 
-    if request.verb not in ("cancel", "purge") or request.query.task:
+    if request.verb not in ("cancel", "purge") or request.ids is not None or request.query.task:
         return list(rows)
     return [row for row in rows if not (is_undo(store.insights, row) or is_undo_job(options_of(row.options).flow))]
 

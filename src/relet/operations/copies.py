@@ -117,8 +117,10 @@ def _why_not_restorable(run: ChangeRun, row: JobRow, ties: JobTies) -> str:
 def _new_dependencies(run: ChangeRun, row: JobRow, ties: JobTies) -> tuple[After, ...] | str:
     """Return the dependencies for the copy of a cancelled job, or the reason why they cannot be met any more."""
     edges = _dependencies(run, row, ties)
+    if not edges:
+        return ()
     # A unique job can stand for several enqueues, of which only one needs its dependencies to be met.
-    if len(edges) > MAX_PARENTS or (edges and options_of(row.options).unique is not None):
+    if len(edges) > MAX_PARENTS or options_of(row.options).unique is not None:
         return "it depends on other jobs, which a copy would not wait for"
     copies = _copies_made(run, [edge.parent_id for edge in edges if edge.state == State.CANCELLED])
     for edge in edges:
@@ -130,7 +132,7 @@ def _new_dependencies(run: ChangeRun, row: JobRow, ties: JobTies) -> tuple[After
 
 def _copies_made(run: ChangeRun, job_ids: Sequence[bytes]) -> dict[bytes, bytes]:
     """Return the id of the copy for each of these jobs that the undo has restored."""
-    items = run.store.insights.bulk_items_by_id(run.action_id, job_ids).values() if job_ids else ()
+    items = run.store.insights.bulk_items_by_id(run.action_id, job_ids).values()
     earlier = {item.job_id: msgspec.json.decode(item.was, type=JobSnapshot) for item in items}
     snapshots = {job_id: snapshot for job_id in job_ids if (snapshot := run.snapshots.get(job_id, earlier.get(job_id)))}
     stored = run.store.insights.jobs_by_id([each.copy_id for each in snapshots.values() if not each.provisional])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -15,12 +17,12 @@ from relet.job.job import sort_id_of
 from relet.operations import bulk
 from relet.operations.bulk import Changes, Part
 from relet.operations.cancels import without_undo_jobs
-from relet.operations.change_run import ChangeRequest, ChangeRun, outcome, refused
-from relet.operations.effects import with_effects
+from relet.operations.change_run import ChangeRequest, ChangeRun, ids_of, outcome, refused
 from relet.operations.matching import JobQuery
 from relet.operations.operation import Invocation
 from relet.operations.selection import ManyJobs, ids_in, matching_jobs
 from relet.operations.verbs import VERBS, Verb, check_jobs
+from relet.records.effects import with_effects
 from relet.records.jobs import Change, JobChange
 from relet.store.db.db_connection import SelfDeadlock
 from relet.store.port.rows import JobRow
@@ -68,66 +70,52 @@ def change_many(
     """Change the request's jobs, a batch per transaction. `matches` is read only if the request has no ids."""
     steady = call.app.clock.steady
     until = None if call.time_limit_us is None else steady() + call.time_limit_us
-    matched = skipped = 0
+    totals = Counter[str]()
     refusals = list[Change]()
     stop: dict[str, Any] = {}
     with bulk.counting(call) as count:
-        for jobs, cursor in _selected(run, matches):
-            # The search would continue at the start of a part, where a dry run would count some jobs twice.
-            for batch, _ in bulk.in_parts(jobs) if jobs else [Part(jobs)]:
-                if until is not None and steady() > until and (not dry_run or batch[:1] == jobs[:1]):
-                    stop = {"more": True, "next": cursor}
-                    break
-                changes = _change_batch(call, run, batch, dry_run=dry_run)
+        for rows, cursor in _selected(run, matches):
+            # Stop only between parts. The search continues at the start of one, where a dry run would count jobs twice.
+            if until is not None and steady() > until:
+                stop = {"more": True, "next": cursor}
+                break
+            for changes in _change_part(call, run, rows, dry_run=dry_run):
+                skipped = [change for change in changes if change.why]
                 changed = sum(change.done for change in changes)
                 count(changed)
-                matched += len(changes)
-                skipped += sum(bool(change.why) for change in changes)
-                refusals += [change for change in changes if change.why][: MAX_REFUSALS_REPORTED - len(refusals)]
-                if call.on_item is not None:
-                    for change in changes:
-                        call.on_item(change)
+                totals.update(matched=len(changes), done=changed, skipped=len(skipped))
+                refusals += skipped[: MAX_REFUSALS_REPORTED - len(refusals)]
+                report_results(call, changes, dry_run=dry_run)
                 call.report_progress(changed=changed)
-            if stop:
-                break
-    done = 0 if dry_run else matched - skipped
-    return with_effects(result_type, call.ledger, matched=matched, done=done, refused=refusals, skipped=skipped, **stop)
+    counts = {name: totals[name] for name in ("matched", "done", "skipped")}
+    return with_effects(result_type, call.ledger, refused=refusals, **counts, **stop)
 
 
-Selected = JobRow | bytes
-"""A job's row, or its id if the row has yet to be read."""
-
-
-def _selected(run: ChangeRun, matches: Iterable[Part[JobRow]]) -> Iterator[Part[Selected]]:
+def _selected(run: ChangeRun, matches: Iterable[Part[JobRow]]) -> Iterator[Part[JobRow]]:
     request = run.request
-    oldest_first = VERBS[request.verb].oldest_first
     if request.ids is not None:
-        sort_id = run.store.insights.sort_ids(request.ids).__getitem__
-        return bulk.in_parts(sorted(request.ids, key=sort_id) if oldest_first else request.ids)
-    if not oldest_first:
-        return (Part(without_undo_jobs(run.store, request, rows), cursor) for rows, cursor in matches)
+        matches = [Part(list(run.store.insights.jobs_by_id(request.ids).values()))]
+    if not VERBS[request.verb].oldest_first:
+        yield from (Part(without_undo_jobs(run.store, request, rows), cursor) for rows, cursor in matches)
+        return
+    # Keep only the ids, to save memory. Each part gets the cursor that repeats the whole search.
     parts = iter(matches)
     first = next(parts, Part[JobRow]([]))
     sort_ids = {row.id: sort_id_of(row.id, row.options) for part in chain([first], parts) for row in part.items}
-    # Each part gets the cursor that repeats the whole search.
-    return bulk.in_parts(sorted(sort_ids, key=sort_ids.__getitem__), first.cursor)
+    ordered = sorted(sort_ids, key=sort_ids.__getitem__)
+    for job_ids in [ordered] if request.ids is not None else bulk.in_batches(ordered):
+        yield Part(list(run.store.insights.jobs_by_id(job_ids).values()), first.cursor)
 
 
-def _change_batch(call: Invocation, run: ChangeRun, batch: Sequence[Selected], *, dry_run: bool) -> list[Change]:
-    jobs = {job if isinstance(job, bytes) else job.id: job for job in batch}
-    jobs = {job_id: job for job_id, job in jobs.items() if call.confirmed is None or job_id in call.confirmed}
-    unread = [job for job in jobs.values() if isinstance(job, bytes)]
-    read = call.store.insights.jobs_by_id(unread) if unread else {}
-    found = [row for job in jobs.values() if (row := read.get(job) if isinstance(job, bytes) else job)]
-    rows, changes = check_jobs(run, found)
-    changes += [refused(job_id, "there is no such job", None) for job_id in unread if job_id not in read]
+def _change_part(call: Invocation, run: ChangeRun, rows: Sequence[JobRow], *, dry_run: bool) -> Iterator[list[Change]]:
+    """Change the jobs a batch at a time, and yield the results of each batch. The jobs of `ids` are all in one part."""
     verb = VERBS[run.request.verb]
-    if rows:
-        changes[:0] = (
-            rehearse_batch(call, verb, rows, lambda: verb.apply(run, rows)) if dry_run else verb.apply(run, rows)
-        )
-    note_results(call, changes, dry_run=dry_run)
-    return changes
+    for batch in bulk.in_batches([row for row in rows if call.confirmed is None or row.id in call.confirmed]):
+        passed, skipped = check_jobs(run, batch)
+        apply = partial(verb.apply, run, passed)
+        yield ([] if not passed else rehearse_batch(call, verb, passed, apply) if dry_run else apply()) + skipped
+    found = set(ids_of(rows))
+    yield [refused(job_id, "there is no such job", None) for job_id in run.request.ids or () if job_id not in found]
 
 
 def rehearse_batch(
@@ -146,8 +134,10 @@ def rehearse_batch(
     return [replace(change, done=False, did="") for change in changes]
 
 
-def note_results(call: Invocation, changes: Iterable[Change], *, dry_run: bool) -> None:
+def report_results(call: Invocation, changes: Iterable[Change], *, dry_run: bool) -> None:
     for change in changes:
+        if call.on_item is not None:
+            call.on_item(change)
         if change.why:
             call.ledger.refusals[as_uuid(change.id).bytes] = change.why
         elif dry_run:

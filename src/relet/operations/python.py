@@ -13,10 +13,10 @@ from uuid import UUID
 
 from relet.formats.moment import MAX_PLAIN_SECONDS, to_at
 from relet.logs import get_logger
-from relet.operations.effects import describe
 from relet.operations.operation import AnyOperation, AuditDetails, Host, Invocation, Operation
 from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor
+from relet.records.effects import describe
 from relet.store.db.call_timer import CallKind
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore

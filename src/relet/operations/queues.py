@@ -11,12 +11,12 @@ from relet.operations.bulk import Changes
 from relet.operations.cancels import choice_of, require_choice
 from relet.operations.change_run import ChangeRequest, ChangeRun
 from relet.operations.direct_changes import change_many
-from relet.operations.effects import count, with_effects
 from relet.operations.matching import PENDING_STATES, JobQuery, up_to
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
 from relet.operations.selection import matching_jobs
 from relet.operations.webhook_queue import OTHER_TASKS
+from relet.records.effects import count, with_effects
 from relet.records.formatting import parse_future_time, parse_past_time, plural
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record

@@ -81,8 +81,8 @@ def _advice_on_obstacles(insights: Insights, row: JobRow) -> str:
         return f"It cannot be retried after its undo. To run all its steps a second time: relet jobs again {job_id}"
     if late := obstacles.late_step:
         return (
-            f"It ran {one_line(late.label)} after its failure, which may have reversed an earlier step. So choose the "
-            f"step from which it runs again, for example: relet dead retry {job_id} --from {quote(one_line(late.failed_label))}"
+            f"It ran {one_line(late.label)} after its failure. If that has reversed an earlier step, retry from there. "
+            f"Otherwise: relet dead retry {job_id} --from {quote(one_line(late.label))}"
         )
     if obstacles.is_given_up:
         return (

@@ -16,8 +16,9 @@ def test_bulk_command_reports_skipped_jobs_and_exits_with_status_4(cli: Cli, sho
 
 
 def test_undoing_a_bulk_cancel_reports_the_jobs_that_it_cannot_restore(cli: Cli, shop: SampleStore) -> None:
-    _, child = shop.chain(2)
+    parent, child = shop.chain(2)
     action = cli("bulk", "start", "cancel", "--state", "waiting", "--yes", "--json").json["id"]
+    cli("jobs", "cancel", text(parent))
     ran = cli("bulk", "undo", action)
     assert ran.status == 4
     assert f"kept {text(child)}" in ran.err
@@ -42,9 +43,3 @@ def test_bulk_action_is_not_started_if_no_job_matches_its_filter(cli: Cli, shop:
     (job_id,) = shop.add()
     assert cli("bulk", "start", "cancel", "--queue", "other", "--yes").status == 3
     assert (shop.state(job_id), cli("bulk", "ls").rows) == ("ready", [])
-
-
-def test_preview_of_a_delete_warns_that_flows_cannot_be_restored(cli: Cli, shop: SampleStore) -> None:
-    shop.succeed()
-    assert "except for flows" in cli("bulk", "start", "delete", "--all", "--dry-run").err
-    assert "except for flows" not in cli("bulk", "start", "again", "--all", "--dry-run").err

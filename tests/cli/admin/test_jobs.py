@@ -283,7 +283,7 @@ def test_retry_restores_dependents_or_counts_them(cli: Cli, shop: SampleStore, c
         if not flags:
             assert "dependents restored" in cli("dead", "retry", letter.id.hex[-12:], "--dependents").out
             assert child.state == "waiting"
-    assert ("1 dependent job stays cancelled" in ran.err) is not bool(flags)
+    assert ("leaves 1 dependent job cancelled" in ran.err) is not bool(flags)
 
 
 def test_named_app_is_tried_even_with_a_url_but_need_not_load(cli: Cli, shop: SampleStore) -> None:

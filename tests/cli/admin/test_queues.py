@@ -183,4 +183,4 @@ def test_purge_reports_the_locked_jobs_that_it_skips(
         answer = cli("queues", "purge", "default", "--yes", "--json", "--url", kept_pg_url).json
         assert (answer["purged"], answer["skipped"]) == (1, 3)
         assert app.queues["default"].purge() == 0
-        assert "Skipped 3 jobs that another transaction has locked" in caplog.text
+        assert "skips 3 jobs that another transaction has locked" in caplog.text

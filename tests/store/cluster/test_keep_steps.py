@@ -18,7 +18,10 @@ def test_flow_keeps_its_steps_on_every_node(nodes: LocalCluster):
         control = shop.checkout.enqueue(2)
         work_off(app)
 
-        assert operator.bulk.preview("cancel", task="ship").flows_to_undo == 4
+        assert operator.bulk.preview("cancel", task="ship", undo_steps=True).flows_to_undo == 4
+        assert operator.jobs.cancel(all=True, undo_steps=True, dry_run=True) == 6
+        work_off(app)
+        assert (shop.effects, app.jobs.list(state="cancelled")) == ([], []), "a rehearsal reaches no other node"
         assert operator.jobs.cancel(task="ship", args={"order": 1}, keep_steps=True) == 3
         assert operator.jobs.cancel(control.id) == 1
         work_off(app)

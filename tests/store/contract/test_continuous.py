@@ -126,7 +126,6 @@ def test_stopping_an_always_running_task_cancels_its_jobs_and_resuming_it_create
 def test_deleting_an_always_running_schedule_cancels_its_jobs(store: Store):
     runs = start(store, replicas=2)
     store.delete_schedule("report")
-    assert trim(store) == dict.fromkeys(runs, "schedule 'report' was deleted")
     assert [state(store, job_id) for job_id in runs] == [State.CANCELLED] * 2
 
 

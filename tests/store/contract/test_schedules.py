@@ -430,11 +430,11 @@ def test_app_is_warned_when_it_overwrites_a_schedule_of_the_same_name_from_anoth
     assert row(store).definition.task == "theirs"
 
 
-def test_jobs_of_deleted_schedule_still_run(store: Store):
+def test_deleting_a_schedule_cancels_its_queued_run(store: Store):
     declare(store, schedule(kind=ScheduleKind.SCHEDULE))
     (firing,) = fire(store).fired
     store.delete_schedule("report")
-    assert run(store, manual_worker(store)) == firing.job_id
+    assert store.insights.job(firing.job_id).state == "cancelled"
     assert store.insights.schedule("report") is None
 
 

@@ -78,35 +78,6 @@ def test_flow_that_rejects_after_it_caught_a_failed_child_does_not_blame_the_chi
     assert "charge failed" not in read(f"/jobs/{job.id}") + read("/jobs")
 
 
-def test_restarted_flow_does_not_blame_a_child_of_its_earlier_round(t: Harness, read: Read):
-    is_retried = False
-
-    @t.app.task(name="release")
-    def release(reservation: str) -> None: ...
-
-    @t.app.task(name="reserve")
-    def reserve() -> str:
-        return "r1"
-
-    @t.app.task(name="charge", retry=1)
-    def charge() -> None:
-        raise OSError("no bank")
-
-    @t.app.task(name="order")
-    def order(flow: Flow) -> None:
-        flow.step(reserve.call(), undo=release)
-        if is_retried:
-            raise Reject("out of stock")
-        flow.run(charge.call())
-
-    job = order.enqueue()
-    t.run_until_idle(skip_ahead=True)
-    is_retried = True
-    job.retry()
-    t.run_until_idle(skip_ahead=True)
-    assert "child job charge failed" not in read(f"/jobs/{job.id}")
-
-
 def test_child_of_undone_flow_links_to_it_and_offers_no_retry(t: Harness, read: Read, site: TestClient):
     flow_id, child_id = fail_order(t, OSError("no bank"))
     page = read(f"/jobs/{child_id}")
@@ -114,7 +85,7 @@ def test_child_of_undone_flow_links_to_it_and_offers_no_retry(t: Harness, read: 
     assert "dead.retry" not in actions(page)
     assert "It cannot be retried, because its flow" in page
     assert site.post(f"/api/v1/dead/{child_id}/retry").status_code == 409
-    assert "dead.retry" in actions(read(f"/jobs/{flow_id}"))
+    assert actions(read(f"/jobs/{flow_id}")) & {"dead.retry", "jobs.run-again"} == {"jobs.run-again"}
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from relet import App, chain
 from tests.app.work import work_off
 from tests.store.contract.test_budgets import cost_update
 from tests.store.helpers import Worker, put_new
+from tests.support.forms import confirm, main_text
 from tests.web.pages.test_pages import BASE, Token, press_undo, signed_in, submit_form
 
 
@@ -151,5 +152,7 @@ def test_retry_offers_to_restore_dependents(app: App, open_site: TestClient, is_
     assert option in submit_form(open_site, "bulk.start", verb="retry", task="send").text
 
     page = submit_form(open_site, "dead.retry", id=str(first.id), dependents="true" if is_ticked else "")
+    assert ("also restores 1 dependent job" if is_ticked else "leaves 1 dependent job cancelled") in main_text(page)
+    page = confirm(open_site, page)
     assert second.state == ("waiting" if is_ticked else "cancelled")
-    assert ("1 dependent job stays cancelled" in page.text) is not is_ticked
+    assert ("leaves 1 dependent job cancelled" in page.text) is not is_ticked

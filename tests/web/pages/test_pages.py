@@ -25,6 +25,7 @@ from relet.web.pages.routes import ALL_PAGES
 from relet.web.render import templates
 from relet.web.site import make_site
 from tests.app.work import work_off
+from tests.support.forms import confirm
 from tests.web.conftest import ROOT
 
 BASE, API = "/admin/workers", "/api/v1"
@@ -423,7 +424,7 @@ def test_running_a_job_again_with_edited_arguments_keeps_the_real_value_of_a_red
     page = submit_form(
         open_site, "jobs.run-again", id=str(job.id), shown=shown, edited=shown.replace('"n": 1', '"n": 5')
     )
-    again = page.url.path.rpartition("/")[2]
+    again = confirm(open_site, page).url.path.rpartition("/")[2]
     with app._shared_store.use() as store:
         row = store.insights.job(app.job(again).id.bytes)
     assert row is not None

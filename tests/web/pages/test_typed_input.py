@@ -14,6 +14,7 @@ from relet.errors import UsageError
 from relet.operations import customers, matching
 from relet.settings import Settings
 from tests.app.work import work_off
+from tests.support.forms import confirm
 from tests.support.waiting import until
 from tests.web.pages.test_pages import API, BASE, press_undo, submit_form
 
@@ -272,7 +273,7 @@ def test_flow_page_shows_step_logs_and_accepts_an_approval_only_once(open_site: 
     assert [set(re.findall(r"wrote (\w+)", step)) for step in steps] == [{"one"}, {"two"}]
     assert SECRET not in page
     form = dict(re.findall(r'name="(event|flow|wait)" value="([^"]+)"', page))
-    submit_form(open_site, "flows.emit", path, **form, **{"value:decision:": "true"})
+    confirm(open_site, submit_form(open_site, "flows.emit", path, **form, **{"value:decision:": "true"}))
     late = submit_form(open_site, "flows.emit", path, **form, **{"value:decision:": "false"})
     assert re.fullmatch(r"Already approved by .+ at .+ UTC\. Your answer changed nothing\.", text_of(late, "said"))
     assert [entry.act for entry in app.audit()] == ["flows.emit"]

@@ -200,23 +200,3 @@ def test_explanation_of_a_failed_flow_lists_its_unfinished_child_jobs(app: App, 
     job = sale.enqueue()
     t.play("2m")
     assert "These child jobs were not cancelled, and go on: pay." in " ".join(app.why(job.id))
-
-
-@one_engine
-def test_failed_flow_warns_about_steps_that_ran_in_its_finally_block(app: App, t: Harness, orders: Orders):
-    """A retry would not run these steps again."""
-
-    @app.task
-    def rental(flow: Flow) -> None:
-        flow.step(orders.pay.call("machine"), name="rent")
-        try:
-            flow.step(orders.ship, name="work", retry=1)
-        finally:
-            flow.step(orders.pay.call("machine"), name="give back")
-
-    orders.fail_with(ValueError())
-    job = rental.enqueue()
-    t.run_until_idle()
-    (warning,) = (line.message for line in job.logs)
-    assert "These steps ran after work had failed: give back." in warning
-    assert "--from" in warning

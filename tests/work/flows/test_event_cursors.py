@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, Flow, Reject
+from relet import App, Flow
 from relet.testing import Harness
 from tests.work.flows.conftest import postgres_in_ci
 
@@ -31,23 +31,6 @@ def test_looping_flow_receives_each_event_only_once(app: App, t: Harness, collec
     app.emit("paid", 2)
     t.run_until_idle(skip_ahead=True)
     assert (early.result(0), late.result(0)) == ([1, 2], [2])
-
-
-def test_retrying_one_flow_does_not_make_another_receive_an_event_twice(app: App, t: Harness, collect: Any):
-    @app.task
-    def nothing(_: None = None) -> None: ...
-
-    @app.task
-    def rejects(flow: Flow) -> None:
-        flow.step(nothing.call(), undo=nothing)
-        raise Reject
-
-    undone, other = rejects.enqueue(), collect.enqueue("2m", [])
-    app.emit("paid", 1)
-    t.play("3m")
-    app.dead.retry(undone.id)
-    t.run_until_idle(skip_ahead=True)
-    assert other.result(0) == [1]
 
 
 def test_flow_forgets_unread_events_after_it_restarts_twice(app: App, t: Harness, collect: Any):

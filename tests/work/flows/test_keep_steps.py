@@ -67,7 +67,7 @@ def test_any_member_ends_the_whole_flow_without_a_refund(app: App, shop: Shop, t
     assert app.jobs.cancel(**selection) == 3
     assert (app.jobs.counts()["cancelled"], control.state) == (3, "scheduled")
 
-    assert app.jobs.cancel(task=task, args={"order": 2}) == 1
+    assert app.jobs.cancel(task=task, args={"order": 2}, undo_steps=True) == 1
     t.run_until_idle(skip_ahead=True)
     assert shop.effects == ["refunded 2"] * 2
 
@@ -121,7 +121,7 @@ def test_dead_child_flow_loses_its_jobs_and_can_still_be_undone_on_request(app: 
     job = parent.enqueue()
     t.play("2h")
     (dead,) = app.jobs.list(state="dead")
-    assert app.bulk.preview("cancel", task=parent).flows_to_undo == 2
+    assert app.bulk.preview("cancel", task=parent, undo_steps=True).flows_to_undo == 2
 
     assert app.jobs.cancel(job, keep_steps=True) == 3
     t.run_until_idle(skip_ahead=True)

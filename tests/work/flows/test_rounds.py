@@ -90,21 +90,6 @@ def test_child_gets_a_new_idempotency_key_in_each_round(app: App, bed: Bed, monk
     assert len(set(keys)) == 2
 
 
-def test_retry_of_an_undone_flow_ignores_events_sent_before_the_retry(app: App, t: Harness, payments: Payments):
-    job = undone_flow(t, payments)
-    t.advance("1s")
-    app.emit("approved")
-    t.advance("1s")
-    payments.waits = True
-    app.dead.retry(job.id)
-    t.run_until_idle()
-    assert row(app, job).state == "scheduled"
-    t.advance("1s")
-    app.emit("approved")
-    t.run_until_idle()
-    assert row(app, job).state == "dead"
-
-
 @pytest.mark.slow
 def test_flow_cannot_be_deleted_until_its_latest_run_is_undone(app: App, t: Harness, bed: Bed, payments: Payments):
     """The flow was undone once already, but was then retried and failed again."""

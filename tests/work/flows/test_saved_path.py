@@ -311,6 +311,6 @@ def test_retry_continues_although_a_handler_has_saved_a_later_step(app: App, t: 
         flow.step(shop.charge.call())
 
     job = shop.begin(order)
-    app.dead.retry(job.id)
+    app.dead.retry_from(job.id, "mail")
     t.run_until_idle()
     assert (job.state, shop.done) == ("succeeded", ["mail alert", "charge"])

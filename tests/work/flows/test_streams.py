@@ -151,7 +151,7 @@ def test_step_that_has_timed_out_adds_nothing(app, t):
     assert final_page(job) == "fallback"
 
 
-@pytest.mark.parametrize("retry", ["after its undo", "dead from a step", "waiting from a step"])
+@pytest.mark.parametrize("retry", ["dead from a step", "waiting from a step"])
 def test_retry_of_a_flow_withdraws_the_steps_that_run_again(app, t, retry):
     texts = {"a": "A1", "b": "", "c": "C1", "d": "D1"}
 
@@ -160,12 +160,9 @@ def test_retry_of_a_flow_withdraws_the_steps_that_run_again(app, t, retry):
         return say(texts[name])
 
     @app.task
-    def take_back(text: str) -> None: ...
-
-    @app.task
     def answer(flow: Flow) -> None:
         for name in texts:
-            flow.step(speak.call(name), name=name, undo=take_back if retry == "after its undo" else None)
+            flow.step(speak.call(name), name=name)
         if "d" in texts:
             flow.sleep("1h" if retry.startswith("waiting") else 0)
             raise Reject
@@ -174,10 +171,10 @@ def test_retry_of_a_flow_withdraws_the_steps_that_run_again(app, t, retry):
     t.run_until_idle()
     earlier = read_until(job.stream(), "A1C1D1")
     texts = {"a": "A2", "b": "B2", "c": "C2"}
-    job.retry() if retry == "after its undo" else app.dead.retry_from(job.id, "b")
-    assert t.streamed(job) == ("" if retry == "after its undo" else "A1")
+    app.dead.retry_from(job.id, "b")
+    assert t.streamed(job) == "A1"
     t.run_until_idle()
-    assert final_page(job, earlier) == ("A2B2C2" if retry == "after its undo" else "A1B2C2")
+    assert final_page(job, earlier) == "A1B2C2"
 
 
 def test_retry_from_a_step_withdraws_the_text_of_that_step(app, t):

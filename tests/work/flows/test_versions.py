@@ -306,19 +306,6 @@ def test_again_adopts_current_version(app, t, shop, first):
     assert app.flows.show(job.id).flow.version == 3
 
 
-@pytest.mark.parametrize(("first", "later"), [(1, 2), (2, 1), (2, 3)])
-def test_undone_flow_starts_over_with_current_version(app, t, shop, first, later):
-    def refused(flow: Flow) -> int:
-        flow.step(shop.charge.call(), undo=shop.refund)
-        raise Reject("no stock")
-
-    job = shop.begin(first, refused)
-    assert shop.refunds == ["receipt"]
-    shop.deploy(later)
-    job.retry()
-    assert shop.finish(job) == later
-
-
 def test_dead_flow_that_was_not_undone_keeps_its_version(shop):
     def broken(flow: Flow) -> int:
         flow.step(lambda: shop.payments.append(2), name="pay2")

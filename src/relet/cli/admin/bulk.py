@@ -23,10 +23,10 @@ from relet.formats.textsafe import clip
 from relet.operations import bulk_actions
 from relet.operations.bulk_steps import step
 from relet.operations.confirmed import MAX_CONFIRMED_JOBS, Confirmed
-from relet.operations.effects import count
 from relet.operations.short_ids import resolve_job_id
 from relet.operations.verbs import VERBS, BulkVerb
 from relet.records.admin import BulkAction
+from relet.records.effects import count
 from relet.records.formatting import ago, plural
 from relet.records.record import compact, to_output
 from relet.runtime.clock import SECOND, pause

@@ -22,10 +22,10 @@ from relet.formats.duration import to_us
 from relet.formats.moment import time_text
 from relet.operations.dead import ls as list_dead
 from relet.operations.dead import resolve, retry
-from relet.operations.effects import describe
 from relet.operations.jobs import cancel
 from relet.operations.schedules import routine_status
 from relet.operations.status import read_status
+from relet.records.effects import describe
 from relet.records.formatting import ago, to_epoch_us
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo

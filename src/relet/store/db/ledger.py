@@ -1,6 +1,6 @@
 """Note what an operator's action does besides the plain change, at the place where it happens.
 
-An action runs with an open `Ledger`, and `relet.operations.effects` words its notes for the user. A preview is a
+An action runs with an open `Ledger`, and `relet.records.effects` words its notes for the user. A preview is a
 *rehearsal*: it runs the same code in a transaction that is rolled back. Without an open ledger, as in a worker, a note
 is dropped.
 """
@@ -17,7 +17,7 @@ from relet.store.port.flows import FinishedStep
 
 
 class Effect(Enum):
-    """What an action does to a job. `relet.operations.effects` has the sentences that explain these."""
+    """What an action does to a job. `relet.records.effects` has the sentences that explain these."""
 
     DEPENDENT_CANCELLED = auto()
     DEPENDENT_STARTED = auto()

@@ -28,7 +28,8 @@ def refuse_retry(tx: Tx, flow: FlowRow, *, other_arguments: bool = False) -> Non
         raise Refused(
             f"Flow {flow_id} can be retried only from a step that you choose. It ran {late.label} after "
             f"{late.failed_label} had failed, which may have reversed an earlier step. Nothing was changed. If it has, "
-            f"retry from that earlier step. Otherwise: relet dead retry {flow_id} --from {quote(late.failed_label)}"
+            f"retry from that earlier step. Otherwise forget what followed the failure, and try {late.failed_label} again: "
+            f"relet dead retry {flow_id} --from {quote(late.label)}"
         )
 
 

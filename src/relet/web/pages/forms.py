@@ -27,7 +27,6 @@ from relet.formats.moment import is_now, time_text, with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.access import FOREVER
 from relet.operations.confirmed import MAX_CONFIRMED_JOBS, Confirmed
-from relet.operations.effects import count, describe
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
@@ -35,6 +34,7 @@ from relet.operations.protections import protection_lifted
 from relet.operations.registry import BY_NAME
 from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
+from relet.records.effects import count, describe
 from relet.records.formatting import plural, time_ahead
 from relet.records.jobs import JobInfo
 from relet.store.db.ledger import Effect, Ledger
