@@ -8,7 +8,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.errors import Refused, UsageError
-from tests.app.work import work_off
+from tests.support.actions import work_until_idle
 from tests.support.commands import run_command
 from tests.support.forms import choose, confirm, main_text, submit
 from tests.web.conftest import bearer, token
@@ -27,7 +27,7 @@ def app(shared_url):
         shop = Shop(made)
         shop.checkout.options(order="ann", queue="orders").enqueue(1)
         shop.charge.options(queue="other", delay="1d").enqueue(2)
-        work_off(made)
+        work_until_idle(made)
         yield made
 
 
@@ -65,7 +65,7 @@ PREVIEWS = ["jobs cancel {ship}", "jobs cancel {checkout} {fulfil}", *(f"{each} 
 
 def refunds(app):
     """Run the workers, and return the number of refunds that they have made."""
-    work_off(app)
+    work_until_idle(app)
     undo_jobs = app.jobs.list(state="succeeded")
     return sum(len(app.flows.show(job.id).steps) for job in undo_jobs if job.task.endswith(".undo"))
 
@@ -173,7 +173,7 @@ def test_bulk_cancel_raises_before_its_steps_have_met_a_flow(app, monkeypatch):
 
 def test_unique_key_names_its_flow(app):
     app.tasks["fulfil"].options(unique="order:3").enqueue(3)
-    work_off(app)
+    work_until_idle(app)
     assert app.jobs.cancel(unique="order:3") == 1
     assert refunds(app) == 1
 

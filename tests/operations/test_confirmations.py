@@ -8,8 +8,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Flow, Reject, chain
 from relet.errors import Refused
-from tests.app.work import work_off
-from tests.support.actions import claim_one, stored_events
+from tests.support.actions import claim_one, stored_events, work_until_idle
 from tests.support.commands import run_command
 from tests.support.forms import asks, confirm, main_text, submit
 from tests.web.conftest import bearer, token
@@ -102,7 +101,7 @@ def test_preview_does_not_wait_for_a_locked_job(kept_pg_url):
 
 def test_dry_run_calls_no_hook_and_sends_no_webhook(app, work):
     work.enqueue(1)
-    work_off(app)
+    work_until_idle(app)
     work.options(notify="https://example.com/hook").enqueue(2)
     enqueued = []
 
@@ -123,14 +122,14 @@ def test_viewer_is_refused_a_preview(app, bearer):
 
 
 def test_undo_of_a_cancel_restores_the_dependents(app, work, done):
-    first, *_ = chain(work.options(queue="import").call(1), work.call(), work.call()).enqueue()
+    first, *_ = chain(work.options(queue="import").call(1), work.partial(), work.partial()).enqueue()
     late = work.options(after=first, delay="1d").enqueue(9).info()
     preview = app.bulk.preview("cancel", queue="import")
     assert preview.effects == ("This also cancels 3 dependent jobs.",)
 
     action = app.bulk.undo(app.bulk.start("cancel", queue="import").id)
     assert (action.undone, action.kept) == (4, 0)
-    work_off(app)
+    work_until_idle(app)
     assert done == [1, 2, 3]
     assert [job.run_at for job in app.jobs.list(pending=True)] == [late.run_at]
 
@@ -139,17 +138,16 @@ def test_undo_restores_a_job_whose_parent_it_did_not_cancel(app, work, done):
     parent = work.options(delay="1d").enqueue(1)
     work.options(queue="mail", after=parent).enqueue(2)
     assert app.bulk.undo(app.bulk.start("cancel", queue="mail").id).undone == 1
-    work_off(app)
+    work_until_idle(app)
     assert done == []
     app.jobs.snooze(parent.id)
-    work_off(app)
+    work_until_idle(app)
     assert done == [1, 2]
 
 
 def test_undo_lists_the_dependents_that_it_cannot_restore(app, work):
-    with app.batch() as batch:
+    with app.batch(on_success=work.call(2)) as batch:
         batch.add(work.options(queue="import").call(1))
-        batch.on_success(work.call(2))
     effects = app.bulk.preview("cancel", queue="import").effects
     assert "This makes 1 batch fail." in effects
     assert effects[-1].startswith("An undo cannot bring back 1 job.")
@@ -161,7 +159,7 @@ def test_undo_lists_the_dependents_that_it_cannot_restore(app, work):
 def test_undo_of_copies_refunds_no_flow(app):
     app.tasks["order"].enqueue().cancel()
     action = app.bulk.start("again", task="order")
-    work_off(app)
+    work_until_idle(app)
     assert app.bulk.undo(action.id).kept == 1
     assert len(app.jobs.list(task="order", pending=True)) == 1
 
@@ -176,7 +174,7 @@ def test_copy_never_runs_ahead_of_an_unfinished_parent(app, work):
 
 def test_previews_name_a_lost_place_in_a_line(app, work):
     work.options(order="a", order_on_dead="continue").enqueue(1, fails=True)
-    work_off(app)
+    work_until_idle(app)
     work.options(order="a", delay="1h").enqueue(2)
     assert "behind all later jobs with the same order key" in app.bulk.preview("retry", state="dead").effects[0]
     assert app.bulk.preview("cancel", pending=True).effects[0].startswith("An undo puts 1 job behind")
@@ -184,9 +182,9 @@ def test_previews_name_a_lost_place_in_a_line(app, work):
 
 def test_confirmation_promises_no_undo_that_is_impossible(app, site):
     app.tasks["order"].enqueue()
-    work_off(app)
+    work_until_idle(app)
     app.emit("approved", True)
-    work_off(app)
+    work_until_idle(app)
     text = main_text(submit(site, "bulk.start", verb="delete", task="order"))
     assert "An undo cannot bring back 1 job. Reason: it is a flow, which gets no backup." in text
     assert "You can undo this" not in text
@@ -197,10 +195,10 @@ def test_confirmed_bulk_action_spares_later_dead_letters(app, work, site, monkey
     monkeypatch.setattr("relet.web.pages.forms.MAX_CONFIRMED_JOBS", most)
     work.enqueue(1, fails=True)
     later = work.options(delay="1h").enqueue(2, fails=True)
-    work_off(app)
+    work_until_idle(app)
     page = submit(site, "bulk.start", verb="resolve", task="work")
     app.jobs.snooze(later.id)
-    work_off(app)
+    work_until_idle(app)
     confirm(site, page)
     assert [letter.id for letter in app.dead.list()] == [later.id]
 
@@ -211,7 +209,7 @@ def test_confirmed_bulk_action_spares_later_dead_letters(app, work, site, monkey
 )
 def test_confirmed_cancel_spares_an_older_job_that_came_to_match(app, work, site, operation, fields):
     retried = work.enqueue(1, fails=True)
-    work_off(app)
+    work_until_idle(app)
     shown = work.enqueue(2)
     page = submit(site, operation, **fields)
     retried.retry()
@@ -222,7 +220,7 @@ def test_confirmed_cancel_spares_an_older_job_that_came_to_match(app, work, site
 @pytest.mark.parametrize("command", ["jobs cancel --all", "bulk start cancel --all", "queues purge default"])
 def test_confirmed_command_spares_an_older_job_that_came_to_match(app, work, monkeypatch, command):
     retried = work.enqueue(1, fails=True)
-    work_off(app)
+    work_until_idle(app)
     shown = work.enqueue(2)
 
     class Terminal(io.StringIO):
@@ -240,7 +238,7 @@ def test_confirmed_command_spares_an_older_job_that_came_to_match(app, work, mon
 
 def test_dashboard_asks_before_it_repeats_work(app, work, site):
     succeeded, flow = work.enqueue(1), app.tasks["order"].enqueue()
-    work_off(app)
+    work_until_idle(app)
     cancelled = work.enqueue(2)
     cancelled.cancel()
     for job, said in (
@@ -259,7 +257,7 @@ def test_dashboard_asks_before_it_repeats_work(app, work, site):
 
 def test_dashboard_retries_a_plain_dead_letter_at_once(app, work, site):
     job = work.enqueue(1, fails=True)
-    work_off(app)
+    work_until_idle(app)
     assert not asks(submit(site, "dead.retry", id=str(job.id)))
     assert job.state == "ready"
 
@@ -267,29 +265,29 @@ def test_dashboard_retries_a_plain_dead_letter_at_once(app, work, site):
 def test_dashboard_names_the_held_jobs_that_a_deletion_cancels(app, work, site):
     job = work.enqueue(1, fails=True)
     work.options(after=job, on_dep_failure="hold").enqueue(2)
-    work_off(app)
+    work_until_idle(app)
     assert "This also cancels 1 dependent job." in main_text(submit(site, "dead.delete", id=str(job.id)))
 
 
 def test_dashboard_names_what_skipping_or_answering_a_wait_can_reverse(app, site):
     flows = [app.tasks["order"].enqueue() for _ in range(3)]
-    work_off(app)
+    work_until_idle(app)
     skip = submit(site, "flows.skip", id=str(flows[0].id), step="approved")
     answer = submit(site, "flows.emit", event="approved", **{"value:decision:": "false"})
     for page in (skip, answer):
         assert "In order, `charge` will be reversed by `refund`." in main_text(page)
     assert "This answers 3 waiting flows at once." in main_text(answer)
-    work_off(app)
+    work_until_idle(app)
     assert [flow.state for flow in flows] == ["scheduled"] * 3
 
     confirm(site, answer)
-    work_off(app)
+    work_until_idle(app)
     assert [flow.state for flow in flows] == ["succeeded"] * 3
 
 
 def test_dashboard_warns_before_an_undo_job_is_cancelled(app, site):
     flow = app.tasks["order"].enqueue()
-    work_off(app)
+    work_until_idle(app)
     page = submit(site, "jobs.cancel", id=str(app.flows.show(flow.id).flow.undo_id))
     assert "`charge` can no longer be reversed by `refund`" in main_text(page)
 

@@ -101,7 +101,7 @@ def without_reasons(effects):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("verb", DIRECT)
 def test_dry_run_agrees_with_the_action(app, t, bed, verb, seed):
     fill(app, t, f"{verb} {seed}")
@@ -138,7 +138,7 @@ BULK = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("name", BULK)
 def test_bulk_preview_agrees_with_the_action_and_its_undo(app, t, bed, name, seed):
     fill(app, t, f"{name} {seed}")

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from relet import App, Flow, JobFailed, Reject, StepFailed
+from relet import App, AsyncFlow, Flow, JobFailed, Reject, StepFailed
 from relet.errors import Refused
 from tests.support.actions import start_running
 
@@ -26,6 +26,7 @@ class Shop:
                     raise OSError(name)
                 self.done.append(name)
 
+            run.__name__ = name
             return app.task(name=name, retry=1)(run)
 
         self.charge, self.refund, self.ship, self.pack = map(effect, ("charge", "refund", "ship", "pack"))
@@ -104,7 +105,7 @@ def refunding_flow(shop, how):
             flow.run(shop.refund.call())
             raise
 
-    async def awaited(flow: Flow) -> None:
+    async def awaited(flow: AsyncFlow) -> None:
         await flow.step(shop.charge.call())
         try:
             await flow.step(shop.ship.call())
@@ -134,7 +135,7 @@ def test_jobs_beside_the_failed_one_do_not_count_as_later_steps(app, shop, t, ho
     def run_all(flow: Flow) -> None:
         flow.run_all({"a": shop.ship.call(), "b": shop.pack.call()})
 
-    async def gather(flow: Flow) -> None:
+    async def gather(flow: AsyncFlow) -> None:
         await asyncio.gather(flow.run(shop.ship.call()), flow.run(shop.pack.options(delay="1h").call()))
 
     job = fail(t, shop, app.task(name="sale")(run_all if how == "run_all" else gather))

@@ -5,6 +5,7 @@ from contextlib import closing
 from relet.operations.python import _invoke
 from relet.operations.registry import BY_NAME
 from relet.testing.manual_worker import ManualWorker
+from tests.app.work import work_off
 
 
 def act(app, name: str, /, **params):
@@ -29,3 +30,13 @@ def stored_events(app) -> int:
     """Return the number of events that wait to become webhooks."""
     with app._shared_store.use() as store:
         return store._read_rows("outbox_last_id")[0][0] or 0
+
+
+def work_until_idle(app) -> None:
+    """Run the due jobs of an app on the real clock, including the flows that they wake."""
+    while True:
+        with app._shared_store.use() as store:
+            store.deliver(100)
+            store.promote(100)
+        if not work_off(app):
+            return

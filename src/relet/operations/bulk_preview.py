@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from relet.formats.moment import from_at
+from relet.operations.bulk import in_batches
 from relet.operations.bulk_steps import (
-    STEP_SIZE,
     SelectionCursor,
     apply_to_items,
     batches,
@@ -70,12 +70,16 @@ def note_spared_flows(call: Invocation, request: ChangeRequest, now: int) -> Non
             check_jobs(run, matches)
 
 
-def _matches(call: Invocation, request: ChangeRequest, now: int) -> Iterator[list[JobRow]]:
-    """Yield the matching jobs in batches of one step. A batch is empty if a stretch of the search found nothing."""
+def _matches(call: Invocation, request: ChangeRequest, now: int) -> Iterator[Sequence[JobRow]]:
+    """Yield the matching jobs in batches, of which a small selection has one. An empty batch lets the caller stop."""
     cursor = SelectionCursor()
+    rows = list[JobRow]()
     while cursor is not None:
-        rows, cursor = select(call.store, request, now, cursor)
-        yield from (rows[start : start + STEP_SIZE] for start in range(0, max(1, len(rows)), STEP_SIZE))
+        page, cursor = select(call.store, request, now, cursor)
+        rows += page
+        if cursor is None or cursor.before is not None:
+            yield from in_batches(rows) if rows else [rows]
+            rows = []
         call.yield_connection()
 
 

@@ -81,7 +81,7 @@ def _add_change_subcommands(
         "pause", "start no scheduled runs; triggers still work", partial(_apply_to_all, "paused", operations.pause)
     )
     resume = subcommands.add("resume", "end a pause", partial(_apply_to_all, "resumed", operations.resume))
-    delete = subcommands.add("delete", f"remove {noun}s; their jobs stay", run_delete)
+    delete = subcommands.add("delete", f"remove {noun}s, and cancel their queued runs", run_delete)
     for subparser in (disable, pause):
         subparser.add_argument("--reason", default="", help="a reason, which `relet why` shows")
     parsers = [enable, disable, pause, resume, delete]

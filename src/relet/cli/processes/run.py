@@ -42,7 +42,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument(
         "--job",
         metavar="ID",
-        help="call the task of a dead or cancelled job with its arguments; the effects are real, and the job is unchanged",
+        help="call the task of a dead or cancelled job with its arguments; the effects are real, and a success resolves it",
     )
     parser.add_argument(
         "--once", action="store_true", help="instead of one task, run the ready jobs in the store, and exit"
