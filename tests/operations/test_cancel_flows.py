@@ -66,6 +66,10 @@ PREVIEWS = ["jobs cancel {ship}", "jobs cancel {checkout} {fulfil}", *(f"{each} 
 def refunds(app):
     """Run the workers, and return the number of refunds that they have made."""
     work_until_idle(app)
+    for job in app.jobs.list(state="scheduled"):
+        if job.task.endswith(".undo"):  # It checks only now and then whether the undo of its child flow has ended.
+            app.jobs.snooze(job.id)
+    work_until_idle(app)
     undo_jobs = app.jobs.list(state="succeeded")
     return sum(len(app.flows.show(job.id).steps) for job in undo_jobs if job.task.endswith(".undo"))
 

@@ -6,7 +6,7 @@ import pytest
 
 from relet import App
 from relet.errors import UsageError
-from relet.operations import bulk, dead
+from relet.operations import dead
 from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import perform
 from relet.operations.python import run_operation
@@ -63,10 +63,11 @@ def test_retry_refuses_to_both_replace_and_edit_the_job_arguments(app: App, t: H
 @one_engine
 @pytest.mark.slow
 def test_action_that_reaches_its_time_limit_reports_its_progress_and_can_be_continued(app: App, t: Harness):
-    charges(app, "acme", bulk.BATCH_SIZE + 1, "declined")
+    page = 500
+    charges(app, "acme", page + 1, "declined")
     t.run_until_idle()
     visitor = Visitor("ann", Role.ADMIN, "python")
     with app._shared_store.use() as store:
         call = Invocation(app, store, visitor, app.ids.job(), time_limit_us=1, on_item=lambda _: t.clock.advance(1))
         results = [perform(call, dead.delete_many, dead.ManyDead(all=True)) for _ in range(2)]
-    assert [(result.done, result.more) for result in results] == [(bulk.BATCH_SIZE, True), (1, False)]
+    assert [(result.done, result.more) for result in results] == [(page, True), (1, False)]

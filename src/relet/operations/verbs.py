@@ -49,7 +49,6 @@ BACKUPS_PER_READ = 25
 RAN_AGAIN = "it has run again since it was selected"
 
 _DEAD = (State.DEAD,)
-_NOT_PENDING = "it is {}, so it is no longer pending"
 _NOT_DEAD = "it is no longer a dead letter"
 
 
@@ -61,7 +60,9 @@ def _flows(run: ChangeRun, rows: Sequence[JobRow]) -> set[bytes]:
 
 
 def _pending_results(rows: Sequence[JobRow], states: Mapping[bytes, State | None], did: str) -> list[Change]:
-    return [outcome(row.id, states[row.id], PENDING_STATES, did, _NOT_PENDING) for row in rows]
+    return [
+        outcome(row.id, states[row.id], PENDING_STATES, did, "it is {}, so it is no longer pending") for row in rows
+    ]
 
 
 def _snooze(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
@@ -282,7 +283,7 @@ def _back_up(run: ChangeRun, job_ids: Sequence[bytes]) -> dict[bytes, str]:
 
 
 def _undo_delete(_run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
-    """Refuse the jobs that exist although they were deleted. The others have no row, and go to `restore_deleted`."""
+    """Refuse the deleted flows whose ids exist again. A job with a backup goes to `restore_deleted` instead."""
     return [refused(row.id, "another job has its id", row.state) for row in rows]
 
 

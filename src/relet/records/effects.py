@@ -109,7 +109,7 @@ def describe(ledger: Ledger, *, only_omissions: bool = False, with_refusals: boo
     sentences = [
         _sentence(ledger, effect, wording)
         for effect, wording in _WORDINGS.items()
-        if count(ledger, effect) and (wording.is_omission or not only_omissions)
+        if ledger.jobs.get(effect) and count(ledger, effect) and (wording.is_omission or not only_omissions)
     ]
     explained = {job_id for effect in _SKIPS for job_id in ledger.jobs[effect]}
     if with_refusals and (reasons := [why for job_id, why in ledger.refusals.items() if job_id not in explained]):
