@@ -456,13 +456,13 @@ class Player:
     # ── many jobs ──
     @step
     def purge_queue(self, queue: str) -> None:
-        self.app.queues[queue].purge()
+        self.app.queues[queue].purge(undo_steps=True)
         jobs = [job for job in self.model.unfinished() if job.info.queue == queue and job.spec]
         self._note_cancelled(job for job in jobs if job.info.state is not State.RUNNING)
 
     @step
     def cancel_all(self, customer: str) -> None:
-        self.app.jobs.cancel(args={"customer": customer})
+        self.app.jobs.cancel(args={"customer": customer}, undo_steps=True)
         self._note_cancelled(job for job in self.model.unfinished() if job.info.args.get("customer") == customer)
 
     @step
@@ -499,7 +499,7 @@ class Player:
         self._limits_before[name] = {job.info.id: (job.expires_at, job.deadline_at) for job in model.known_jobs()}
         model.may_restore |= query.get("dependents", False)
         with self._retrying_by_filter(query) if verb == "retry" else nullcontext():
-            action = self.app.bulk.start(verb, due=15, priority="critical", **query)
+            action = self.app.bulk.start(verb, due=15, priority="critical", undo_steps=True, **query)
         model.ids[name], self._bulk_verbs[name] = action.id, verb
         model.effects[f"bulk {verb}"] += bool(action.done)
         changed = [model.jobs[item.id] for item in self.app.bulk.jobs(action.id, limit=500) if item.id in model.jobs]

@@ -40,6 +40,10 @@ def _keep_steps(app: App, job_id: UUID) -> list[UUID]:
     return [UUID(change.id) for change in changes if change.done]
 
 
+def _purge(app: App) -> object:
+    return run_operation(app, queues.purge, None, name="default", undo_steps=True)
+
+
 def _drain_and_resume(app: App) -> None:
     app.queues["default"].drain()
     app.queues["default"].resume()
@@ -61,10 +65,10 @@ ACTIONS = {
     "delete": Action(lambda app, job: app.jobs.delete(job), _FINISHED),
     "again": Action(lambda app, job: app.jobs.again(job), _FINISHED),
     # Many jobs
-    "cancel all": Action(lambda app: app.jobs.cancel(args={"customer": "ann"}), discards=True),
+    "cancel all": Action(lambda app: app.jobs.cancel(args={"customer": "ann"}, undo_steps=True), discards=True),
     "retry all": Action(lambda app: app.dead.retry_all(dependents=True)),
-    "purge": Action(lambda app: run_operation(app, queues.purge, None, name="default"), discards=True),
-    "bulk cancel": Action(lambda app: _bulk_and_undo(app, "cancel"), discards=True),
+    "purge": Action(_purge, discards=True),
+    "bulk cancel": Action(lambda app: _bulk_and_undo(app, "cancel", undo_steps=True), discards=True),
     "bulk snooze": Action(lambda app: _bulk_and_undo(app, "snooze", due="5m")),
     "bulk prioritize": Action(lambda app: _bulk_and_undo(app, "prioritize", priority="high")),
     "bulk retry": Action(lambda app: app.bulk.start("retry", queue="default", dependents=True)),

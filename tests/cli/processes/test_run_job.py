@@ -72,16 +72,23 @@ def charge(shop):
     return shop.charge.enqueue(shop.date(2030, 1, 31), SECRET)
 
 
-def test_task_is_called_as_its_job_was_and_the_job_is_unchanged(cli, shop):
+def test_task_is_called_as_its_job_was_and_a_success_resolves_the_dead_letter(cli, shop):
     job = ended(shop, charge(shop))
-    before = job.info(), job.attempts
+    attempts = job.attempts
     shop.is_fixed = True
     ran = cli("run", "--job", job.id.hex[-12:], "--json")
     assert (ran.status, ran.json["result"]["year"]) == (0, 2030)
     assert shop.calls == 2 * [(shop.date(2030, 1, 31), SECRET, "acme", str(job.id))]
     assert "Its effects are real" in ran.err
     assert SECRET not in ran.out + ran.err
-    assert (job.info(), job.attempts) == before
+    assert (job.state, job.attempts) == ("dead", attempts)
+    assert shop.app.dead.retry_all() == 0
+
+
+def test_failure_leaves_the_dead_letter_open(cli, shop):
+    job = ended(shop, charge(shop))
+    assert cli("run", "--job", str(job.id)).status == 1
+    assert shop.app.dead.retry_all() == 1
 
 
 def test_failure_prints_the_traceback_and_the_log_without_secrets(cli, shop, monkeypatch):
