@@ -46,7 +46,7 @@ _EXIT_MEANINGS = {
     Exit.JOB_FAILED: "The job that the command ran or waited for has failed, or was cancelled.",
     Exit.USAGE: "An argument or a setting is invalid.",
     Exit.NOT_FOUND: "The job, queue, task, worker, dead letter or App does not exist.",
-    Exit.REFUSED: "The current state of the job or other object does not allow the action. Nothing was changed.",
+    Exit.REFUSED: "The current state of a job or other object does not allow the action, so it is unchanged.",
     Exit.UNREACHABLE: "The database could not be reached, or reported an error.",
     Exit.UNHEALTHY: "`relet doctor`, `relet health` or `relet up status --ready` found a problem, or this version of "
     "Relet cannot write to the database's schema.",

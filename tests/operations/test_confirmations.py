@@ -275,7 +275,7 @@ def test_dashboard_names_what_skipping_or_answering_a_wait_can_reverse(app, site
     skip = submit(site, "flows.skip", id=str(flows[0].id), step="approved")
     answer = submit(site, "flows.emit", event="approved", **{"value:decision:": "false"})
     for page in (skip, answer):
-        assert "In order, `charge` will be reversed by `refund`." in main_text(page)
+        assert "In order, `charge` would then be reversed by `refund`." in main_text(page)
     assert "This answers 3 waiting flows at once." in main_text(answer)
     work_until_idle(app)
     assert [flow.state for flow in flows] == ["scheduled"] * 3
@@ -298,3 +298,52 @@ def test_deleting_a_schedule_names_the_runs_that_it_cancels(app, work, capsys, f
     assert run_command("schedules", "delete", "report", flag, "--url", app.url) == 0
     assert "This cancels 1 queued run of the schedule." in capsys.readouterr().err
     assert run.state == ("cancelled" if flag == "--yes" else "ready")
+
+
+@pytest.mark.parametrize("operation", ["jobs.cancel", "bulk.start"])
+def test_dashboard_asks_again_if_a_flow_has_charged_since_the_question(app, site, operation):
+    flow = app.tasks["order"].enqueue()
+    by_filter = {"verb": "cancel", "task": "order", "undo_steps": "true"}
+    page = submit(site, operation, **({"id": str(flow.id)} if operation == "jobs.cancel" else by_filter))
+    assert "refund" not in main_text(page)
+    work_until_idle(app)
+
+    page = confirm(site, page)
+    assert "`charge` will be reversed by `refund`" in main_text(page)
+    assert not flow.state.ended
+    confirm(site, page)
+    assert flow.state == "cancelled"
+
+
+@pytest.mark.parametrize("operation", ["jobs.run-again", "bulk.start"])
+def test_double_click_on_a_confirmation_enqueues_one_copy(app, work, site, done, operation):
+    job = work.enqueue(1)
+    work_until_idle(app)
+    fields = {"id": str(job.id)} if operation == "jobs.run-again" else {"verb": "again", "task": "work"}
+    page = submit(site, operation, **fields)
+    assert [confirm(site, page).status_code for _ in range(2)] == [200, 200]
+    work_until_idle(app)
+    assert done == [1, 1]
+
+
+def test_dashboard_asks_before_it_retries_a_superseded_letter(app, work, site):
+    keyed = work.options(unique="price", rerun=True)
+    old = keyed.enqueue(1, fails=True)
+    work_until_idle(app)
+    keyed.enqueue(2)
+    work_until_idle(app)
+    assert "This can overwrite newer data" in main_text(submit(site, "dead.retry", id=str(old.id)))
+    assert old.state == "dead"
+
+
+def test_filter_that_names_an_undo_task_cancels_its_jobs_only_with_keep_steps(app):
+    app.tasks["order"].enqueue()
+    work_until_idle(app)
+    with pytest.raises(Refused, match="Spared 1 flow"):
+        app.jobs.cancel(task="order.undo")
+    with pytest.raises(Refused, match="Spared 1 flow"):
+        app.bulk.start("cancel", task="order.undo")
+    assert app.jobs.cancel(task="order.undo", spare_flows=True) == 0
+    assert [job.state for job in app.jobs.list(task="order.undo")] == ["waiting"]
+    app.jobs.cancel(task="order.undo", keep_steps=True)
+    assert [job.state for job in app.jobs.list(task="order.undo")] == ["cancelled"]

@@ -246,3 +246,26 @@ def test_deleting_a_schedule_cancels_the_runs_that_have_not_begun_or_wait_for_a_
     states = {name: run.state for name, run in runs.items()}
     assert states == {"retrying": "cancelled", "flow": "scheduled", "running": "running", "queued": "cancelled"}
     assert (other.state, runs["running"].info().cancel_asked) == ("ready", None)
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.parametrize("settled_by", ["refund", "resolve"])
+def test_filter_skips_the_child_job_of_a_settled_flow(app, shop, t, settled_by, depth):
+    @app.task(name="deliver")
+    def deliver(flow: Flow) -> None:
+        flow.run(shop.ship.call())
+
+    @app.task(name="sell")
+    def sell(flow: Flow) -> None:
+        try:
+            flow.run(shop.ship.call() if depth == 1 else deliver.call())
+        finally:
+            if settled_by == "refund":
+                flow.step(shop.refund.call())
+
+    job = fail(t, shop, sell)
+    if settled_by == "resolve":
+        app.dead.resolve(job.id)
+    assert retry_by_every_filter(app) == 0
+    t.run_until_idle()
+    assert "ship" not in shop.done

@@ -16,7 +16,7 @@ class Exit(IntEnum):
     USAGE = 2
     NOT_FOUND = 3
     REFUSED = 4
-    """The current state does not allow the action. Nothing was changed."""
+    """The current state does not allow the action. An action on several jobs has changed only the others."""
     UNREACHABLE = 5
     """The store could not be reached, or failed."""
     UNHEALTHY = 6

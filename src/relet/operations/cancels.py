@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from functools import cache
 
 from relet.errors import Refused, UsageError
 from relet.job.job import options_of
 from relet.job.state import State
+from relet.job.steps import UNDO_SUFFIX
 from relet.operations.change_run import ChangeRequest, ChangeRun, ids_of, outcome, refused
-from relet.operations.matching import PENDING_STATES, is_undo, required_value
+from relet.operations.matching import PENDING_STATES, required_value
 from relet.operations.operation import Input, Invocation
 from relet.records.effects import count
 from relet.records.formatting import plural
@@ -33,10 +33,14 @@ def choice_of(params: Input) -> str:
 
 
 def spares_flows(request: ChangeRequest) -> bool:
-    """Return whether a cancel leaves flows with steps to undo alone. An id or a unique key names its flow."""
+    """Return whether a cancel leaves flows with steps to undo alone."""
+    return request.flows == "spare" or not (request.flows or _is_named(request))
+
+
+def _is_named(request: ChangeRequest) -> bool:
+    """Return whether a request selects its jobs by id or by unique key."""
     query = request.query
-    is_named = request.ids is not None or query.unique or required_value(query, "unique") or required_value(query, "id")
-    return request.flows == "spare" or not (request.flows or is_named)
+    return request.ids is not None or any((query.unique, required_value(query, "unique"), required_value(query, "id")))
 
 
 def require_choice(call: Invocation, request: ChangeRequest, rest: str) -> None:
@@ -54,15 +58,19 @@ def require_choice(call: Invocation, request: ChangeRequest, rest: str) -> None:
 
 def without_undo_jobs(store: Store, request: ChangeRequest, rows: Sequence[JobRow]) -> list[JobRow]:
     """Leave undo jobs and their child jobs out of the matches of a cancel, unless its filter names a task."""
-
-    @cache
-    def is_undo_job(flow_id: str | None) -> bool:
-        flow = flow_id and store.insights.flow(bytes.fromhex(flow_id))
-        return bool(flow and flow.undoes)
-
     if request.verb not in ("cancel", "purge") or request.ids is not None or request.query.task:
         return list(rows)
-    return [row for row in rows if not (is_undo(store.insights, row) or is_undo_job(options_of(row.options).flow))]
+    undoing = _flows_undone_by(store, rows)
+    return [row for row in rows if row.id not in undoing]
+
+
+def _flows_undone_by(store: Store, rows: Sequence[JobRow]) -> dict[bytes, bytes]:
+    """Return the flow to undo for each unfinished job that is an undo job, or the child job of one."""
+    owners = {row.id: bytes.fromhex(flow) for row in rows if (flow := options_of(row.options).flow)}
+    owners |= {row.id: row.id for row in rows if row.task.endswith(UNDO_SUFFIX) and not row.state.ended}
+    flows = store.insights.flows_by_id(list(set(owners.values()))) if owners else ()
+    undoes = {flow.job_id: flow.undoes for flow in flows if flow.undoes}
+    return {job_id: undoes[owner] for job_id, owner in owners.items() if owner in undoes}
 
 
 def note_undoable_steps(store: Store, effect: Effect, flow_ids: Iterable[bytes]) -> None:
@@ -75,11 +83,20 @@ def check_flows(run: ChangeRun, rows: Sequence[JobRow]) -> dict[bytes, str]:
 
     That is a forecast, because a cancel spreads through a family of flows only as workers run them.
     """
+    undoing = _flows_undone_by(run.store, rows)
+    if not undoing:
+        return _check_families(run, rows)
+    if _is_named(run.request) or run.request.flows == "keep":
+        note_undoable_steps(run.store, Effect.STEPS_KEPT, undoing.values())
+        return _check_families(run, rows)
+    note(Effect.FLOW_SPARED, undoing.values())
+    note(Effect.JOB_SPARED, undoing)
+    spared = dict.fromkeys(undoing, "it undoes the steps of a flow, so only its id or keep_steps cancels it")
+    return spared | _check_families(run, [row for row in rows if row.id not in spared])
+
+
+def _check_families(run: ChangeRun, rows: Sequence[JobRow]) -> dict[bytes, str]:
     insights = run.store.insights
-    if undo_ids := [row.id for row in rows if not row.state.ended and is_undo(insights, row)]:
-        note_undoable_steps(
-            run.store, Effect.STEPS_KEPT, (job.undoes for job in insights.flows_by_id(undo_ids) if job.undoes)
-        )
     # A job that was never claimed has no steps.
     job_ids = {row.id for row in rows if row.epoch or options_of(row.options).flow is not None}
     if not job_ids:

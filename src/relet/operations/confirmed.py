@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from hashlib import blake2b
 
 _DIGEST_BYTES = 6
 MAX_CONFIRMED_JOBS = 10_000
@@ -29,4 +28,6 @@ class Confirmed:
 
 
 def _digest(job_id: bytes) -> bytes:
+    from hashlib import blake2b  # It is slow to import.
+
     return blake2b(job_id, digest_size=_DIGEST_BYTES).digest()

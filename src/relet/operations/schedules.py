@@ -373,7 +373,9 @@ class ScheduleOperations:
         end_at = _parse_time(call, params.end, "end")
         name = self.row(call, params.name).definition.name
         result = Backfill((), (), 0, from_at(start_at), name)
-        keep_us = None if params.force else call.store.longest_retention(call.app.settings.keep_finished_us).finished_us
+        keep_us = (
+            None if params.force else call.store.longest_retention().finished_us or call.app.settings.keep_finished_us
+        )
         begun = call.app.clock.steady()
         with bulk.counting(call) as count:
             while result.next_at is not None and (left := params.limit - len(result.due_times)) > 0:

@@ -48,7 +48,11 @@ _WORDINGS: Mapping[Effect, _Wording] = {
     Effect.RUN_CANCELLED: _Wording("This cancels {} of the schedule.", "queued run"),
     Effect.PLACE_LOST: _Wording("This moves {} behind all later jobs with the same order key."),
     Effect.STEPS_UNDONE: _Wording("This can undo the finished steps of {}.", "flow", _REVERSED),
-    Effect.STEPS_AT_RISK: _Wording("This wakes {}, whose code may then undo the finished steps.", "flow", _REVERSED),
+    Effect.STEPS_AT_RISK: _Wording(
+        "This wakes {}, whose code then either goes on or undoes the finished steps.",
+        "flow",
+        "`{step}` would then be reversed by `{undo}`",
+    ),
     Effect.STEPS_KEPT: _Wording(
         "This keeps the finished steps of {} for good.", "flow", "`{step}` can no longer be reversed by `{undo}`"
     ),
@@ -63,6 +67,7 @@ _WORDINGS: Mapping[Effect, _Wording] = {
     Effect.FLOWS_ANSWERED: _Wording("This answers {} at once.", "waiting flow"),
     Effect.SUCCESS_REPEATED: _Wording("This does the work of {} a second time.", "succeeded job"),
     Effect.UNFINISHED_REPEATED: _Wording("This copies {}, so the work will be done twice.", "unfinished job"),
+    Effect.SUPERSEDED_REPEATED: _Wording("This can overwrite newer data, because a newer job may have superseded {}."),
     Effect.INTERRUPTED_REPEATED: _Wording(
         "This includes {} that will repeat interrupted work with at_most_once. That work may already have been done."
     ),

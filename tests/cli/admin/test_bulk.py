@@ -21,7 +21,7 @@ def test_undoing_a_bulk_cancel_reports_the_jobs_that_it_cannot_restore(cli: Cli,
     cli("jobs", "cancel", text(parent))
     ran = cli("bulk", "undo", action)
     assert ran.status == 4
-    assert f"kept {text(child)}" in ran.err
+    assert f"not undone {text(child)}" in ran.err
 
 
 def test_undo_of_a_bulk_cancel_can_resume_after_a_closed_queue_is_reopened(

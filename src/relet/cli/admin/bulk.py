@@ -128,15 +128,16 @@ def _run_to_completion(host: CommandHost, out: Output, action: BulkAction, spare
 
 def _print_action(host: CommandHost, out: Output, action: BulkAction) -> None:
     out.record(action, lambda: [f"{action.id} {_progress_text(action)}"])
-    for outcome in ("skipped", "kept"):
+    for outcome, word in (("skipped", "skipped"), ("kept", "not undone")):
         for job in host.perform(bulk_actions.jobs, id=str(action.id), outcome=outcome, limit=10).jobs:
-            out.info(f"{outcome} {job.id}: {to_output(job)['why']}")
+            out.info(f"{word} {job.id}: {to_output(job)['why']}")
     if action.undoable:
         out.info(f"to undo it: relet bulk undo {action.id}")
 
 
 def _progress_text(action: BulkAction) -> str:
-    rest = (f", {number:,} {name}" for name in ("skipped", "undone", "kept") if (number := getattr(action, name)))
+    counts = {"skipped": action.skipped, "undone": action.undone, "not undone": action.kept}
+    rest = (f", {number:,} {word}" for word, number in counts.items() if number)
     return (
         f"{action.state}: {action.done:,} of {plural(action.selected, 'job')} {VERBS[action.verb].past}{''.join(rest)}"
     )

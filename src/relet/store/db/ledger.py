@@ -37,6 +37,7 @@ class Effect(Enum):
     FLOWS_ANSWERED = auto()
     SUCCESS_REPEATED = auto()
     UNFINISHED_REPEATED = auto()
+    SUPERSEDED_REPEATED = auto()
     INTERRUPTED_REPEATED = auto()
     INTERRUPTED_SKIPPED = auto()
     LOCKED_SKIPPED = auto()
@@ -105,8 +106,9 @@ def tentative_notes() -> Generator[None]:
     inner.is_rehearsal = is_rehearsal()
     with inner.open():
         yield
+    if inner.has_more_dependents:
+        note_more_dependents()
     if outer is not None:
-        outer.has_more_dependents |= inner.has_more_dependents
         for effect, job_ids in inner.jobs.items():
             outer.jobs[effect] |= job_ids
             outer.steps[effect] |= inner.steps[effect]

@@ -27,9 +27,9 @@ def refuse_retry(tx: Tx, flow: FlowRow, *, other_arguments: bool = False) -> Non
     if late := find_late_step(tx, flow):
         raise Refused(
             f"Flow {flow_id} can be retried only from a step that you choose. It ran {late.label} after "
-            f"{late.failed_label} had failed, which may have reversed an earlier step. Nothing was changed. If it has, "
-            f"retry from that earlier step. Otherwise forget what followed the failure, and try {late.failed_label} again: "
-            f"relet dead retry {flow_id} --from {quote(late.label)}"
+            f"{late.failed_label} had failed, which may have reversed an earlier step. Nothing was changed. If "
+            f"{late.label} has reversed a step, give that step to --from; `relet flows show {flow_id}` lists them. Only if "
+            f"it has reversed none, try {late.failed_label} again with: relet dead retry {flow_id} --from {quote(late.label)}"
         )
 
 

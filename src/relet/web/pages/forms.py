@@ -103,13 +103,10 @@ The user removes a limit by entering "none", or by clearing a field that showed 
 case, the form's hidden field `filled` lists the fields that showed a value.
 """
 
-_CONTROL_FIELDS = frozenset(
-    (CSRF_FIELD, "back", "sure", "typed", "chosen", "note_for_audit", "edited", "shown", "everything", "confirmed")
-)
-"""The fields that control the form itself and are not passed to the operation."""
-
-_CONFIRMATION_FIELDS = frozenset((CSRF_FIELD, "back", "sure", "typed", "confirmed", "as_of"))
+_CONFIRMATION_FIELDS = frozenset((CSRF_FIELD, "back", "sure", "typed", "confirmed", "flows_shown", "once", "as_of"))
 """The fields that a confirmation page sets itself. It repeats all others as they were submitted."""
+_CONTROL_FIELDS = _CONFIRMATION_FIELDS - {"as_of"} | {"chosen", "note_for_audit", "edited", "shown", "everything"}
+"""The fields that control the form itself and are not passed to the operation."""
 _FLOW_CHOICES = ("undo_steps", "keep_steps", "spare_flows")
 
 MATCHING_PREFIX = "matching:"
@@ -188,6 +185,10 @@ class FormHandler:
         if "name" in form.fields and not form.confirmed:
             form = await self._layout.read(visitor, partial(_with_warning, form))
         ledger = Ledger()
+        if await self._undoes_more_than_shown(visitor, form, str(data.get("flows_shown", ""))):
+            form = replace(
+                form, confirmed=False, warning="Nothing was done, because more flows have steps to undo now."
+            )
         if form.operation.can_rehearse and not form.confirmed:
             ledger = await rehearse(self._layout.pool, form.operation, visitor, form.to_input())
         if form.needs_confirmation or describe(ledger):
@@ -202,6 +203,7 @@ class FormHandler:
             visitor,
             params,
             reason=form.reason,
+            key=str(data.get("once", "")),
             ledger=ledger,
             confirmed=form.confirmed_jobs,
         )
@@ -209,6 +211,16 @@ class FormHandler:
         if form.operation.name == "limits.resume":
             answer["budgets"] = await self._budgets_pausing(visitor, answer["name"], str(form.fields.get("key", "")))
         return self._result_response(request, visitor, form, answer, undo, describe(ledger, only_omissions=True))
+
+    async def _undoes_more_than_shown(self, visitor: Visitor, form: Form, shown: str) -> bool:
+        """Return whether a confirmed cancel would now undo more flows than its confirmation has named."""
+        if not shown.isdecimal():
+            return False
+        if form.has_preview:
+            await self._preview(visitor, form, ledger := Ledger())
+        else:
+            ledger = await rehearse(self._layout.pool, form.operation, visitor, form.to_input())
+        return count(ledger, Effect.STEPS_UNDONE) > int(shown)
 
     async def _budgets_pausing(self, visitor: Visitor, limit: str, key: str) -> list[str]:
         """Return the budgets that keep a key of a limit paused. The answer of `limits.resume` does not show its keys."""
@@ -279,6 +291,8 @@ class FormHandler:
             )
         input_fields = form.operation.input_type.__struct_fields__
         reason = next((name for name in ("reason", "note") if name in input_fields), "note_for_audit")
+        # An idempotency key keeps a double click from enqueuing two copies.
+        once = {"once": self._layout.pool.app.ids.job().hex()} if form.verb in ("run", "again") else {}
         return self._layout.render_interim(
             request,
             visitor,
@@ -295,7 +309,7 @@ class FormHandler:
             repeated=[
                 pair for pair in form.submitted if pair[0] not in (*_CONFIRMATION_FIELDS, *_FLOW_CHOICES, reason)
             ],
-            bounds=_bounds_of(form, preview, ledger),
+            bounds=_bounds_of(form, preview, ledger) | once,
             choices=_other_choices(form, ledger),
             matching=str(PageQuery.of(form.fields)),
             typed=preview is not None and _needs_typed_confirmation(preview),
@@ -372,6 +386,8 @@ def _bounds_of(form: Form, preview: Mapping[str, Any] | None, ledger: Ledger) ->
     bounds = {name: form.fields[name] for name in _FLOW_CHOICES if name in form.fields}
     if count(ledger, Effect.FLOW_SPARED):
         bounds = {"spare_flows": "true"}
+    if form.verb in ("cancel", "purge") and "keep_steps" in form.operation.input_type.__struct_fields__:
+        bounds["flows_shown"] = str(count(ledger, Effect.STEPS_UNDONE))
     if preview and "as_of" in form.operation.input_type.__struct_fields__:
         bounds["as_of"] = preview["at"]
     if preview and not preview.get("more") and 0 < len(ledger.previewed) <= MAX_CONFIRMED_JOBS:
