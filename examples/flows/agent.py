@@ -40,7 +40,7 @@ def answer(flow: Flow, question: str) -> str:
     """Answer a question with the model and its tools. Each run rebuilds the conversation from the recorded steps."""
     messages: list[Json] = [{"role": "user", "content": question}]
     for turn in range(1, MAX_TURNS + 1):
-        reply = flow.step(ask_model.call(messages), key=turn, retry=Retry(outage=20, retry_after=True))
+        reply = flow.step(ask_model.call(messages), key=turn, retry=Retry(outage=20))
         uses = [block for block in reply if block["type"] == "tool_use"]
         if not uses:
             return "".join(block.get("text", "") for block in reply)

@@ -26,7 +26,7 @@ def claim(flow: Flow, number: int, employee: str, cents: int) -> str:
     else:
         decision = Decision(approved=False, comment="No approver answered in time.")
     if decision.approved:
-        flow.step(reimburse.call(cents), retry=Retry(outage=20, retry_after=True))
+        flow.step(reimburse.call(cents), retry=Retry(outage=20))
     outcome = "approved" if decision.approved else "declined"
     flow.publish("status", outcome)
     flow.step(notify.call(employee, f"Expense {number} was {outcome}. {decision.comment}"))

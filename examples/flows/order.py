@@ -26,7 +26,7 @@ def fulfil(flow: Flow, order: Order) -> str:
     flow.step(reserve.call(order.item), undo=release)
     flow.step(pay.call(order.cents), undo=refund)
     # An outage of the carrier must not undo the order.
-    return flow.step(ship.call(order), retry=Retry(outage=20, retry_after=True))
+    return flow.step(ship.call(order), retry=Retry(outage=20))
 
 
 @app.task(name="order.reserve")

@@ -16,7 +16,7 @@ def subscription(flow: Flow, customer: str, cents: int, month: int = 1) -> int:
     if flow.wait_for(cancelled, bool, timeout=0, key="before charging"):
         return month - 1
     renewal = flow.now() + timedelta(days=30)
-    flow.step(charge.call(cents), retry=Retry(outage=20, retry_after=True))
+    flow.step(charge.call(cents), retry=Retry(outage=20))
     if flow.wait_for(cancelled, bool, timeout=renewal):
         return month
     return flow.again(customer, cents, month + 1)

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from relet import App, Context, Task
+from relet import App, Context, Retry, Task
 from relet.errors import UniqueConflict
 
 MANY = 12
@@ -85,7 +85,7 @@ def test_transaction_cancelled_during_an_enqueue_writes_nothing_and_later_enqueu
 def test_concurrent_async_jobs_can_await_inside_their_transactions(
     app: App, ship: Task[[int], None], plain: bool
 ) -> None:
-    @app.task(name="pay", retry=1, queue="pay")
+    @app.task(name="pay", retry=Retry(on=()), queue="pay")
     async def pay(ctx: Context, number: int) -> None:
         if plain:
             with ctx.transaction():

@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from relet import App, Context, Flow, Reject, RetryLater, chain
+from relet import App, Context, Flow, Reject, Retry, RetryLater, chain
 from relet.errors import DefinitionError, ResultTimeout, UsageError
 from relet.testing import relet_test
 from tests.support.units import HOUR, as_datetime
@@ -65,10 +65,11 @@ def test_unique_task_enqueues_its_next_page_but_not_itself(app: App):
         ({}, "date", True),
         ({"max_attempts": 2}, "3600", True),
         ({}, "soon", False),
-        ({"retry": 2}, "3600", False),
+        ({"retry": 2}, "3600", True),
+        ({"retry": Retry(retry_after=False)}, "3600", True),
     ],
 )
-def test_default_policy_honours_retry_after(options: dict[str, Any], header: str, waits: bool):
+def test_every_policy_honours_retry_after(options: dict[str, Any], header: str, waits: bool):
     app = App()
 
     @app.task(**options)

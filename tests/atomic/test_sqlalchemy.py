@@ -293,3 +293,19 @@ def test_guides_route_and_task_work_with_tables_from_alembic(database_url, tmp_p
         paid = "select cents from payments left join orders on orders.id = order_id order by cents"
         assert connection.scalars(text(paid)).all() == [5, 6]
     engine.dispose()
+
+
+def test_second_job_of_a_repeated_enqueue_does_not_take_the_receipt_of_the_first(shop, t):
+    @shop.task()
+    def refresh() -> None:
+        shop.write("refreshed")
+
+    @shop.app.task
+    def parent() -> None:
+        refresh.enqueue()
+
+    parent.enqueue()
+    t.crash(parent, at="before_commit")
+    t.run_until_idle()
+
+    assert shop.entries() == ["refreshed"] * 2

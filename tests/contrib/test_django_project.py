@@ -221,6 +221,25 @@ def test_projects_retry_policy_repeats_neither_a_late_return_nor_an_at_most_once
     assert cancels_late.state == "cancelled"
 
 
+ONE_ATTEMPT = """
+from shop.tasks import *
+from relet.testing import relet_test
+
+for each in (bare, once):
+    with relet_test(app, errors="ignore") as t:
+        each.enqueue()
+        job = t.crash(app.tasks[each.module_path], at="before_commit")
+        t.run_until_idle()
+        print(job.state)
+"""
+
+
+@pytest.mark.parametrize("project", ["sqlite"], indirect=True)
+def test_interrupted_task_runs_again_unless_the_user_has_set_one_attempt(project: Project):
+    project.add("shop/tasks.py", "\n@task\ndef bare(): ...\n\n@task\n@policy(max_attempts=1)\ndef once(): ...\n")
+    assert project.shell(ONE_ATTEMPT).split() == ["succeeded", "dead"]
+
+
 MANUAL_TRANSACTIONS = """
 from shop.tasks import *
 transaction.set_autocommit(False)

@@ -2,9 +2,10 @@
 
 import asyncio
 import ctypes
+import os
 import time
 
-from relet import App, AsyncFlow, Context, Flow
+from relet import App, AsyncFlow, Context, Flow, Retry
 from relet.errors import Halted
 from tests.crash.tasks import SOON, mark
 
@@ -118,3 +119,12 @@ def script(ctx: Context, path: str, reports: int) -> None:
         raise
     finally:
         mark(path, status)
+
+
+@app.task(executor="process", retry=Retry(2, first=0))
+def dies_after_each_page(ctx: Context, path: str, pages: int) -> None:
+    page = ctx.last_checkpoint(int, default=0)
+    if page < pages:
+        mark(path, f"page-{page}")
+        ctx.checkpoint(page + 1)
+        os._exit(9)

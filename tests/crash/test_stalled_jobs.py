@@ -98,3 +98,11 @@ def test_stalled_process_task_gets_halted_and_at_most_once_prevents_its_retry(ha
     letter = stalling_tasks.app.dead.get(job.id)
     assert letter.reason == "interrupted"
     assert "stalled" in letter.error
+
+
+def test_checkpoint_of_a_child_process_that_dies_starts_the_count_again(harness: Harness):
+    job = stalling_tasks.dies_after_each_page.enqueue(harness.marks_path, 4)
+    start_worker(harness)
+
+    assert harness.ended(job).state == "succeeded"
+    assert harness.history(job) == ["child_died"] * 4 + ["success"]

@@ -22,6 +22,7 @@ ON_MERGE = {
     "from the stored job": {
         *("batch", "fire", "trace", "order", "order_continues", "sort_id", "events_since_at"),
         *("lifted_us", "false_starts", "ended_starts", "memory_postponements", "started_over_after"),
+        *("retry_state", "origin", "used_key"),
     },
     "from the new call": {
         *("timeout_us", "max_attempts", "max_crashes", "at_most_once", "original_expires_us", "original_deadline_us"),

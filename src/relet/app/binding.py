@@ -216,11 +216,15 @@ class AppTransaction:
     def _end(self, error: BaseException | None) -> None:
         transaction, self._open = self._open, None
         assert transaction is not None, "The transaction is being ended, but it was never begun."
+        on_commit: list[Callable[[], object]] = []
         if self._shared_connection is not None:
             self._shared_connection.finish()
+            on_commit = self._shared_connection.on_commit
         with self._closing, waiting_for_store():
             if error is not None:
                 transaction.roll_back()
                 return
             transaction.commit()
+        for callback in on_commit:
+            self._app._shared_store.after_commit(callback)
         self._after_commit()

@@ -40,7 +40,7 @@ KeyError and ValueError are left out, because tasks often raise them on purpose.
 OUTAGE_ATTEMPTS = 10
 """The default number of attempts for a job that fails because an external service is down.
 
-It applies to tasks without their own retry policy. Together these attempts span four to nine minutes.
+It applies unless the retry policy states a number. Together these attempts span four to nine minutes.
 """
 
 _TEMPORARY_STATUSES = frozenset({408, 421, 425, 429, 450, 452, 502, 503, 504, 529})
@@ -48,17 +48,22 @@ _TEMPORARY_STATUSES = frozenset({408, 421, 425, 429, 450, 452, 502, 503, 504, 52
 _ERRNOS = frozenset({errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT})
 _OUTAGE_CLASS_NAME = re.compile(r"Connect|Disconnect|Timeout|Unavailable|RateLimit|TooManyRequests|^gaierror$")
 """Matches the class names that client libraries commonly use for connection, timeout and rate limit errors."""
-_LOST_ANSWERS = frozenset(
+_LATE_ANSWERS = frozenset(
     {
-        *("ConnectionResetError", "ConnectionAbortedError", "BrokenPipeError"),
-        *("IncompleteRead", "IncompleteReadError", "SMTPServerDisconnected"),  # The standard library
-        *("ReadTimeout", "ReadTimeoutError", "ChunkedEncodingError", "ConnectionClosedError"),  # requests, botocore
-        *("ReadError", "WriteError", "WriteTimeout", "RemoteProtocolError"),  # httpx
-        *("ServerDisconnectedError", "SocketTimeoutError", "ClientPayloadError"),  # aiohttp
+        *("ReadTimeout", "ReadTimeoutError", "WriteTimeout"),  # requests, botocore, httpx
+        "SocketTimeoutError",  # aiohttp
         "DeadlineExceeded",  # Google's clients
     }
 )
-"""The classes of errors after which a request may have had its effect. The built-in `TimeoutError` counts too."""
+"""The classes of timeouts after which a request may have had its effect. The built-in `TimeoutError` counts too."""
+_LOST_ANSWERS = _LATE_ANSWERS | {
+    *("ConnectionResetError", "ConnectionAbortedError", "BrokenPipeError"),
+    *("IncompleteRead", "IncompleteReadError", "SMTPServerDisconnected"),  # The standard library
+    *("ChunkedEncodingError", "ConnectionClosedError"),  # requests, botocore
+    *("ReadError", "WriteError", "RemoteProtocolError"),  # httpx
+    *("ServerDisconnectedError", "ClientPayloadError"),  # aiohttp
+}
+"""The classes of all errors after which a request may have had its effect."""
 _NEVER_CONNECTED = frozenset(
     {
         *("URLError", "ConnectError", "ConnectTimeout", "ConnectTimeoutError", "PoolTimeout", "NewConnectionError"),
@@ -201,17 +206,22 @@ def is_outage(error: BaseException) -> bool:
 
 def is_lost_answer(error: BaseException) -> bool:
     """Return whether the error, or any member of a group, shows that a request was sent and got no answer."""
-    return any(map(_has_lost_answer, leaf_errors(error)))
+    return any(_has_lost_answer(leaf, _LOST_ANSWERS) for leaf in leaf_errors(error))
 
 
-def _has_lost_answer(error: BaseException | None) -> bool:
+def is_late_answer(error: BaseException) -> bool:
+    """Return whether the error, or any member of a group, is a timeout after a request was sent."""
+    return any(_has_lost_answer(leaf, _LATE_ANSWERS) for leaf in leaf_errors(error))
+
+
+def _has_lost_answer(error: BaseException | None, class_names: frozenset[str]) -> bool:
     for _ in range(_MAX_DEPTH):
         if error is None:
             break
         names = {kind.__name__ for kind in type(error).__mro__}
         if names & _NEVER_CONNECTED:
             return False
-        if names & _LOST_ANSWERS or isinstance(error, TimeoutError):
+        if names & class_names or isinstance(error, TimeoutError):
             return True
         error = error.__cause__ or error.__context__  # Many clients wrap an error without `from`.
     return False

@@ -20,7 +20,7 @@ from relet.records.jobs import WhyJob
 from relet.records.workers import WorkerAdvice
 from relet.rules.why.flows import explain_undo, explain_waits
 from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_kept_child, advice_for_undo
-from relet.rules.why.jobs import JobSituation, advise_outage_policy, explain
+from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.waits import closed_breakers
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Insights
@@ -47,15 +47,8 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
             or _advice_for_unused_child(insights, row)
         )
         situation = replace(situation, dead_advice=dead_advice)
-    sentences = _explain_job(call.store.insights, situation) + _advice_for_step_in_outage(call.store.insights, row)
+    sentences = _explain_job(call.store.insights, situation)
     return WhyJob(UUID(bytes=row.id), row.state, sentences)
-
-
-def _advice_for_step_in_outage(insights: Insights, job: JobRow) -> list[str]:
-    """Return the advice for the last step of an ended flow that gave up in an outage, even if its error was caught."""
-    rows = insights.steps(job.id) if job.state.ended else []
-    failed = [row for row in rows if row.state is StepState.FAILED and row.lacked_outage]
-    return [advise_outage_policy(f"Step {one_line(row.label)}", row.tries) for row in failed[-1:]]
 
 
 def _advice_after_interruption(insights: Insights, row: JobRow) -> str:

@@ -7,7 +7,7 @@ from datetime import date
 import numpy as np
 import pytest
 
-from relet import App, Context, Flow, Reject, RetryLater, Snooze, State, chain, current
+from relet import App, Context, Flow, Reject, Retry, RetryLater, Snooze, State, chain, current
 from relet.errors import DefinitionError, PayloadError, UsageError
 from relet.job.chunk import ChunkSpec, chunk_key
 from relet.job.job import Options
@@ -112,7 +112,7 @@ def test_returned_exception_decides_only_its_item(app, t):
 
 @pytest.mark.parametrize("error", [ValueError("bad"), Reject("bad")])
 def test_raising_call_is_split_without_using_attempts(app, t, error):
-    task, calls = declare(app, raising(error, 2), max_attempts=1)
+    task, calls = declare(app, raising(error, 2), retry=Retry(on=()))
     jobs = [task.enqueue(n) for n in range(4)]
     t.run_until_idle()
 
@@ -158,11 +158,11 @@ def test_items_get_smaller_chunks_after_a_timeout_and_run_alone_after_another(ap
         t.advance(6 if 1 in numbers else 0)
         return numbers
 
-    task, calls = declare(app, behave, size=16, timeout=5, max_attempts=1)
+    task, calls = declare(app, behave, size=16, timeout=5, max_attempts=2)
     jobs = [task.enqueue(n) for n in range(16)]
-    t.run_until_idle()
+    t.run_until_idle(skip_ahead=True)
 
-    assert sorted(map(len, calls)) == [1, 1, 1, 1, 4, 4, 4, 4, 16]
+    assert sorted(map(len, calls)) == [1, 1, 1, 1, 1, 4, 4, 4, 4, 16]
     assert jobs.pop(1).info().state is State.DEAD
     assert {job.info().state for job in jobs} == {State.SUCCEEDED}
 
@@ -228,7 +228,7 @@ def test_queue_rate_counts_jobs_or_calls(app, counts, sizes):
 
 def test_halves_of_a_failed_call_pass_a_limit_that_counts_calls(app):
     app.queue("default", rate="2/min", counts="calls")
-    task, calls = declare(app, raising(ValueError("bad"), 2), max_attempts=1)
+    task, calls = declare(app, raising(ValueError("bad"), 2), retry=Retry(on=()))
     with relet_test(app) as t:
         jobs = app.enqueue_many(task.call(n) for n in range(4))
         t.run_until_idle()
@@ -293,7 +293,7 @@ def test_each_call_has_its_own_idempotency_key_and_only_the_last_error_is_final(
         seen[current().idempotency_key] = current().is_final(ValueError())
         raise ValueError
 
-    task, _ = declare(app, behave, max_attempts=1)
+    task, _ = declare(app, behave, retry=Retry(on=()))
     app.enqueue_many(task.call(n) for n in range(2))
     t.run_until_idle()
 

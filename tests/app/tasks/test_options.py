@@ -60,7 +60,7 @@ def test_connection_errors_get_more_attempts_than_other_errors(
     began = t.clock.now()
     t.run_until_idle(skip_ahead=True)
     assert (job.state, len(job.attempts)) == (State.DEAD, runs)
-    assert (t.clock.now() - began > 4 * 60_000_000) is (runs == 10)
+    assert (t.clock.now() - began > 4 * 60_000_000) is (runs > 1 and isinstance(error, ConnectionError))
 
 
 def test_explanation_never_shows_an_attempt_number_above_the_maximum(
@@ -74,7 +74,7 @@ def test_explanation_never_shows_an_attempt_number_above_the_maximum(
 
     job = call.enqueue()
     t.run_until_idle()
-    assert "attempt 2 of 3 (or of 10 if a service is down or busy)" in t.app.why(job.id)[0]
+    assert "attempt 2 of 4 (or of 10 if a service is down or busy)" in t.app.why(job.id)[0]
     t.play("20s")
     assert "of 3" not in t.app.why(job.id)[0]
 

@@ -84,6 +84,14 @@ def test_task_is_called_as_its_job_was_and_the_job_is_unchanged(cli, shop):
     assert (job.info(), job.attempts) == before
 
 
+def test_job_that_another_job_has_enqueued_is_called_with_its_key(cli, shop):
+    parent = shop.app.task(name="parent")(lambda: str(charge(shop).id))
+    job = ended(shop, shop.app.job(ended(shop, parent.enqueue()).result()))
+    cli("run", "--job", str(job.id))
+    first, second = (key for *_, key in shop.calls)
+    assert first == second != str(job.id)
+
+
 def test_failure_prints_the_traceback_and_the_log_without_secrets(cli, shop, monkeypatch):
     job = charge(shop)
     job.cancel()

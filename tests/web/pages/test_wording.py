@@ -192,7 +192,7 @@ def chunk_links(page: str) -> list[str]:
 
 
 def test_item_links_to_the_others_of_its_last_call(t: Harness, read: Read, monkeypatch: pytest.MonkeyPatch):
-    @t.app.chunk_task(name="embed", size=4, retry=1)
+    @t.app.chunk_task(name="embed", size=4, retry=Retry(on=()))
     def embed(texts: list[str]) -> None:
         if "bad" in texts:
             raise ValueError("cannot embed")

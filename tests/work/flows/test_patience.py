@@ -70,7 +70,7 @@ def test_other_error_after_quick_outages_does_not_undo_sooner(app: App, t: Harne
     shop = Shop(app, t, [*[ConnectionRefusedError()] * 3, *[Declined()] * 9])
     shop.order.enqueue(how)
     t.play("1h")
-    assert (len(shop.tried_at), shop.span >= FIVE_MINUTES, shop.refunds) == (5, True, ["charge"])
+    assert (len(shop.tried_at), shop.span >= FIVE_MINUTES, shop.refunds) == (6, True, ["charge"])
 
 
 @every_way
@@ -92,7 +92,7 @@ def test_long_outage_holds_the_flow_and_a_retry_continues_it(app: App, t: Harnes
         (Reject("no"), {}, True),
         (Declined(), {"retry": Retry(give_up_on=Declined)}, True),
         (Declined(), {"max_attempts": 3}, True),
-        (ConnectionRefusedError(), {"retry": Retry(3)}, True),
+        (ConnectionRefusedError(), {"retry": Retry(3, cap=2)}, True),
         (Declined(), {}, False),
     ],
 )
@@ -130,5 +130,5 @@ def test_undo_repeats_and_reverses_only_a_call_whose_answer_was_lost(app: App, t
         getattr(flow, how)(shop.book.call(), undo=shop.refund)
 
     order.enqueue()
-    t.play("1m")
+    t.play("10m")
     assert shop.refunds == ["booking"] * is_in_doubt

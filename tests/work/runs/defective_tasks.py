@@ -29,7 +29,7 @@ only_once = app.task(name="only_once", retry=UNMATCHABLE, at_most_once=True)(dec
 gives_up = app.task(
     name="gives_up", retry=Retry(2, first=0, give_up_on=(ConnectionError,)), breaker=Breaker(only=(Unmatchable,))
 )(decline)
-exits_in_backoff = app.task(name="exits_in_backoff", retry=Retry(2, backoff=sys.exit))(decline)
+exits_in_backoff = app.task(name="exits_in_backoff", retry=Retry(2, backoff=sys.exit, cap=1))(decline)
 
 without_policy = app.task(name="without_policy", retry=Retry(2))(decline)
 object.__setattr__(without_policy._spec.retry, "outage", "many")

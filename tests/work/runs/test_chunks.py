@@ -8,7 +8,7 @@ from threading import Event, Lock
 
 import pytest
 
-from relet import App, Breaker, Limit, State, current
+from relet import App, Breaker, Limit, Retry, State, current
 from tests.crash.harness import RawDatabase
 from tests.store.invariants import check_invariants
 from tests.support.apps import configure
@@ -56,7 +56,7 @@ class Doubler:
                 await asyncio.to_thread(self.release.wait, WAIT_SECONDS)
             return finish(numbers)
 
-        options = {"size": 3, "wait": "1h", "max_attempts": 1, **options}
+        options = {"size": 3, "wait": "1h", "retry": Retry(on=()), **options}
         self.task = app.chunk_task(**options)(double_async if is_async else double)
 
     def enqueue(self, *numbers):
@@ -89,13 +89,13 @@ def test_one_slot_runs_full_chunks_and_isolates_the_bad_item(app, is_async):
 @pytest.mark.slow
 @both_kinds
 def test_only_the_hanging_item_fails_after_a_timeout(app, is_async):
-    doubler = Doubler(app, is_async, timeout="1s")
+    doubler = Doubler(app, is_async, timeout="1s", retry=Retry(2, first=0))
     jobs = doubler.enqueue(1, -1, 2)
     with app.worker(slots=1):
         assert final_states(jobs) == ["succeeded", "dead", "succeeded"]
         doubler.release.set()
 
-    assert sorted(map(len, doubler.calls)) in ([1, 1, 1, 2, 3], [1, 2, 3])
+    assert sorted(map(len, doubler.calls)) in ([1, 1, 1, 1, 2, 3], [1, 1, 2, 3])
     assert [-1] in doubler.calls
 
 
@@ -252,7 +252,7 @@ def test_worker_warns_once_if_a_header_keeps_chunks_at_one_item(app, may_differ,
 
 
 def test_breaker_counts_calls_and_not_items(app):
-    @app.chunk_task(name="send", size=3, max_attempts=1, breaker=Breaker(failures=2, cool="1h"))
+    @app.chunk_task(name="send", size=3, retry=Retry(on=()), breaker=Breaker(failures=2, cool="1h"))
     def send(numbers: list[int]) -> None:
         raise ConnectionError
 
@@ -276,10 +276,10 @@ def test_replacement_of_an_item_that_waits_for_its_chunk_is_not_dropped(app):
 
 CODE = """
 import os, time
-from relet import App
+from relet import App, Retry
 app = App()
 
-@app.chunk_task(name="double", size=20, wait=WAIT, max_attempts=1)
+@app.chunk_task(name="double", size=20, wait=WAIT, retry=Retry(on=()))
 def double(numbers: list[int]) -> list[int]:
     with open(os.environ["LEDGER"], "a") as ledger:
         ledger.write(f"{os.getpid()} {len(numbers)}\\n")

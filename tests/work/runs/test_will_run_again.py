@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Cancel, Context, Flow, Reject, RetryLater, Snooze, State, current
+from relet import App, AsyncFlow, Cancel, Context, Flow, Reject, Retry, RetryLater, Snooze, State, current
 from relet.testing import Harness, relet_test
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
@@ -98,7 +98,7 @@ def test_harness_considers_a_cancel(t: Harness, answers: list[bool]):
 
 
 def test_simulated_crash_is_followed_by_another_run(t: Harness, answers: list[bool]):
-    task = declare(t, answers, lambda ctx: ctx.progress(1), max_attempts=1)
+    task = declare(t, answers, lambda ctx: ctx.progress(1), retry=Retry(on=()))
     task.enqueue()
     t.crash(task, at="mid")
     t.run_until_idle(skip_ahead=True)
@@ -131,7 +131,7 @@ def test_waiting_flow_will_run_again(t: Harness, answers: list[bool], is_async: 
 
 
 def test_chunk_that_is_split_will_run_again(t: Harness, answers: list[bool]):
-    @t.app.chunk_task(size=2, max_attempts=1)
+    @t.app.chunk_task(size=2, retry=Retry(on=()))
     def work(items: list[int]) -> None:
         answers.append(current().will_run_again(error := ValueError()))
         raise error

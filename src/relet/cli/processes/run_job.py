@@ -19,6 +19,7 @@ from relet.errors import Refused
 from relet.formats.envelope import require_decrypted
 from relet.formats.ids import id_text
 from relet.job.job import options_of
+from relet.job.repeat_keys import repeat_key
 from relet.job.state import State
 from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
@@ -41,7 +42,7 @@ def require_failed_job(store: Store, job_id: str) -> JobRow:
 def prepare_call(app: App, task: AnyTask, row: JobRow) -> Callable[[], Trial[Any]]:
     """Return a function that calls the task as this job, and stores nothing. Raises PayloadError and Refused.
 
-    The call has the job's id, so that a service recognizes its idempotency key. It has the job's headers and the app's
+    The call has the job's id and idempotency key, so that a service recognizes it. It has the job's headers and the app's
     `around_run` hooks, which may choose its tenant.
     """
     arguments = _stored_arguments(app, task, row)
@@ -58,6 +59,7 @@ def prepare_call(app: App, task: AnyTask, row: JobRow) -> Callable[[], Trial[Any
         fired=options.fire,
         prices=app.prices,
         headers=options.headers,
+        idempotency_key=repeat_key(options, row.args),
     )
     run = DetachedRun(task.name, app.clock, app.ids, app.prices)
     run.backend = _StoredJobBackend(app, row.id)

@@ -17,7 +17,7 @@ _TASKS = '''\
     relet status                               show jobs, queues and workers
 """
 
-from relet import App, Context, Retry
+from relet import App, Context
 
 app = App()
 
@@ -27,7 +27,7 @@ async def greet(name: str) -> str:
     return f"Hello, {name}!"
 
 
-@app.task(queue="reports", retry=Retry(5, outage=10, retry_after=True))
+@app.task(queue="reports", max_attempts=5)
 def count_words(ctx: Context, text: str) -> int:
     """A plain function runs in a thread. Use `ctx` to identify the job and to report progress."""
     ctx.progress(50, "counting")

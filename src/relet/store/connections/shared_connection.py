@@ -39,6 +39,8 @@ class SharedConnection:
         self.is_transaction = is_transaction
         self.uncommitted_ids: set[bytes] = set()
         """The ids of the jobs and batches that the open transaction has written but not yet committed."""
+        self.on_commit: list[Callable[[], object]] = []
+        """The functions to call once the open transaction of `app.transaction()` has committed."""
         self.connection: object = None
         """The database driver's connection, if this object wraps an open transaction. Otherwise None.
 

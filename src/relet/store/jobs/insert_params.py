@@ -94,7 +94,7 @@ class Arrays(NamedTuple):
             "priority_integers": integers(() if same_priority else [job.priority for job in jobs]),
             "args": "",
             "args_texts": texts([job.args for job in jobs]),
-            "options_texts": texts(_empty_if_all_none([encode_options(job.options) for job in jobs])),
+            "options_texts": texts(_empty_if_all_none(_encoded_options(jobs))),
             "needs_texts": texts(
                 _empty_if_all_none([msgspec.json.encode(job.needs).decode() if job.needs else None for job in jobs])
             ),
@@ -111,6 +111,12 @@ class Arrays(NamedTuple):
             "delay_integers": self.integers([job.delay_us for job in ordered]),
             "no_run_at": _NO_RUN_AT,
         }
+
+
+def _encoded_options(jobs: Sequence[NewJob]) -> list[str | None]:
+    shared = jobs[0].options
+    encoded = encode_options(shared)
+    return [encoded if job.options is shared else encode_options(job.options) for job in jobs]
 
 
 def _empty_if_all_none(values: Sequence[str | None]) -> Sequence[str | None]:

@@ -163,8 +163,9 @@ def _next_claim(row: Sequence[Any], now: int) -> Claim:
 
 
 def _settle_if_late(claim: Claim, defaults: StartLimits) -> Settle | None:
-    outcome = defaults.for_job(claim, options_of(claim.options)).outcome_if_exceeded(claim)
-    if outcome is not None and defaults.at_most_once and was_interrupted(claim):
+    options = options_of(claim.options)
+    outcome = defaults.for_job(claim, options).outcome_if_exceeded(claim)
+    if outcome is not None and (defaults.at_most_once or options.at_most_once) and was_interrupted(claim):
         outcome = refusal_to_repeat(claim, ())
     timing = (claim.queue, claim.task, claim.claimed_at - claim.ready_at, -1)
     return None if outcome is None else settle(claim, outcome, Policy(), jitter(), timing)

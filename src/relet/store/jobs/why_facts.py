@@ -65,6 +65,7 @@ def _job_facts(job: JobRow) -> dict[str, Any]:
         "suspicions": job.suspicions,
         "is_adapted": options.is_adapted,
         "max_attempts": options.max_attempts,
+        "retry_state": options.retry_state,
         "expires_at": _time_after_enqueue(job, options.bound(options.expires_us, None)) if job.starts == 0 else None,
         "deadline_at": _time_after_enqueue(job, options.bound(options.deadline_us, None)),
         "run_at": job.run_at,
@@ -85,8 +86,8 @@ def _state_facts(tx: Tx, job: JobRow) -> dict[str, Any]:
     if job.state is State.RUNNING:
         return {"lease": _lease(tx, job.id)}
     if job.state is State.DEAD:
-        reason, resolved, lacked_outage = tx.all("why_dead", job_id=job.id)[0]
-        return {"dead_reason": reason, "resolved": bool(resolved), "lacked_outage": bool(lacked_outage)}
+        reason, resolved = tx.all("why_dead", job_id=job.id)[0]
+        return {"dead_reason": reason, "resolved": bool(resolved)}
     if job.state is State.WAITING:
         return _dependencies(tx, job.id) | {"line": limit_wait_of(tx, job.id)}
     last = tx.all("why_last", job_id=job.id)

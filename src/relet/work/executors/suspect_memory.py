@@ -80,7 +80,7 @@ class _Suspect:
             return True
         if spec.is_adapted:
             return adapter_of_task(self.run.task).survives_shutdown(self.run.claim)
-        return not spec.at_most_once
+        return not self.run.runs_once
 
     @property
     def can_be_postponed(self) -> bool:

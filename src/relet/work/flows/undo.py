@@ -24,7 +24,7 @@ from relet.errors import (
 )
 from relet.formats.envelope import require_decrypted
 from relet.formats.ids import id_text
-from relet.job.job import Flag
+from relet.job.job import Flag, options_of
 from relet.job.newer_code import unknown_in_arguments
 from relet.job.outcome import Cancel, Ended, Outcome, Reject
 from relet.job.state import State
@@ -220,10 +220,10 @@ class Undo:
         if task._spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None
-        if task._spec.at_most_once:
+        if task._spec.at_most_once or (row.child_id is not None and self._runs_once(task, row.child_id)):
             error = (
-                "its job may have had its effect, but has at_most_once, so it was not repeated to learn its result. "
-                "Undo it by hand, because a retry would run it again"
+                "its job may have had its effect, but has at_most_once or only one attempt, so it was not repeated to "
+                "learn its result. Undo it by hand, because a retry would run it again"
             )
             self._failed.append(replace(ended, error=error))
             self._advice = "Undo these by hand, and then resolve this job."
@@ -245,6 +245,11 @@ class Undo:
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
             self._failed.append(repeated)
         return repeated.value
+
+    def _runs_once(self, task: AnyTask, job_id: bytes) -> bool:
+        with self._app._shared_store.use("read") as store:
+            job = store.insights.job(job_id)
+        return task._spec.runs_once(job and options_of(job.options).max_attempts)
 
     async def _await_child(self, row: StepRow) -> StepRow:
         """Wait for the child job that a flow step started, and return a step row with the job's final result.

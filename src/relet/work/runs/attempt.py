@@ -5,6 +5,7 @@ A job's `Run` and a flow's `StepTry` share this.
 
 from __future__ import annotations
 
+import dataclasses
 from abc import abstractmethod
 from contextlib import suppress
 from typing import Any
@@ -30,6 +31,7 @@ from relet.job.error_matching import (
     error_matches,
     is_defect,
     is_final_flow_error,
+    is_late_answer,
     is_lost_answer,
     is_outage,
     leaf_errors,
@@ -37,6 +39,7 @@ from relet.job.error_matching import (
     verdict_in,
 )
 from relet.job.outcome import Cancel, Ended, Outcome, Reject, from_verdict
+from relet.job.repeat_keys import repeat_key
 from relet.job.settlement import Policy, Retry, RunTiming, Settle, SettleAnswer, is_dead, settle, success
 from relet.job.stored_texts import RESULT_PREFIX, UNSERIALISABLE_PREFIX
 from relet.logs import get_logger
@@ -74,6 +77,11 @@ class Attempt(RunContextBackend):
     def _commit(self, effects: EffectsTransaction, settle: Settle) -> SettleAnswer:
         """Commit the task's own writes together with its success."""
 
+    @property
+    def runs_once(self) -> bool:
+        """Whether a run that is cut short must not be repeated. An interrupted step is always repeated."""
+        return False
+
     def accept_late_return(self) -> bool:
         """Record that the function has returned despite a stop, and return whether its result still counts."""
         return False
@@ -87,7 +95,7 @@ class Attempt(RunContextBackend):
         if value is None and self.registered.none_outcome is not None:
             return self.registered.none_outcome
         if isinstance(value, Verdict):
-            return verdict(value, self.now())
+            return self._verdict_outcome(value)
         try:
             return Outcome(_SUCCESS, self.encode_result(value))
         except PayloadError as error:
@@ -106,6 +114,11 @@ class Attempt(RunContextBackend):
         if self.registered.spec.flow and not self.has_begun_step:
             return replace(outcome, began_no_step=True)
         return replace(outcome, lost_answer=True) if is_lost_answer(error) else outcome
+
+    def _verdict_outcome(self, task_verdict: Verdict) -> Outcome:
+        outcome = verdict(task_verdict, self.now())
+        # An open breaker is no decision of the task, whose next run repeats this one.
+        return replace(outcome, has_enqueued=self._origins is not None and outcome.breaker is None)
 
     def log_defect(self, defect: BaseException) -> None:
         """Log the first error that Relet's own code raises while it ends this run."""
@@ -133,12 +146,12 @@ class Attempt(RunContextBackend):
         return self.registered.spec.retry, self._policy().retry
 
     def _may_retry(self, error: BaseException, *retries: Retry) -> bool:
-        """Return whether all these policies retry the error. If they cannot tell, only `at_most_once` prevents it."""
+        """Return whether all these policies retry the error. If they cannot tell, only `runs_once` prevents it."""
         try:
             return all(is_retryable(retry, error) for retry in retries)
         except Exception as defect:  # noqa: BLE001  matching calls the user's exception classes
             self.log_defect(defect)
-            return not self.registered.spec.at_most_once
+            return not self.runs_once
 
     def _accept_late_verdict(self, error: BaseException) -> bool:
         """Return whether the error is a `Reject` or a `Cancel` that counts despite a stop, as a late return would."""
@@ -151,7 +164,7 @@ class Attempt(RunContextBackend):
             return self.atomic_outcome
         task_verdict = verdict_in(error)
         if task_verdict is not None:
-            return verdict(task_verdict, self.now())
+            return self._verdict_outcome(task_verdict)
         if any(isinstance(leaf, LeaseLost) for leaf in leaf_errors(error)):
             return Outcome(Ended.RELEASE, error=describe(error))
         if was_broken_by_stop(error, lambda: self.stop is None and self.stopping() is not None):
@@ -226,16 +239,18 @@ class Attempt(RunContextBackend):
 
     def _outage_outcome(self, error: BaseException) -> Outcome:
         """Return the outcome of a run that an outage of the store has cut short."""
-        if self.registered.spec.at_most_once:
+        if self.runs_once:
             # A snooze would run the job again, although its task has not asked for that.
             return Outcome(Ended.RELEASE, error=describe(error))
         return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND)
 
-    def _without_repeat(self, outcome: Outcome) -> Outcome:
-        if not self.registered.spec.at_most_once:
-            return outcome
+    def _outcome_to_settle(self, outcome: Outcome) -> Outcome:
+        """Add what the run has achieved to an unsuccessful outcome. Progress earns no attempt if the job `runs_once`."""
+        if not self.runs_once:
+            return replace(outcome, checkpoint=self.checkpoint_digest)
+        was_cancelled = self.stop is not None and self.stop.ended is Ended.CANCEL
         return without_repeat(
-            self.claim, outcome, was_cancelled=self.stop is not None and self.stop.ended is Ended.CANCEL
+            self.claim, outcome, was_cancelled=was_cancelled, is_declared=self.registered.spec.at_most_once
         )
 
     def outcome_if_stopped(self) -> Outcome | None:
@@ -270,16 +285,21 @@ class Attempt(RunContextBackend):
             return settle(self.claim, final, Policy(), rng, self.ran)
 
     def _settle_by_policy(self, outcome: Outcome, rng: Rng) -> Settle:
-        outcome = self._without_repeat(outcome)
+        outcome = self._outcome_to_settle(outcome)
         policy = self.registered.policy if self.claim.options is None else self._policy()
         try:
             decided = settle(self.claim, outcome, policy, rng, self.ran)
-        except (Exception, SystemExit) as error:  # noqa: BLE001  if the user's back-off function raises, the default is used
-            default_policy = Policy(Retry(max=policy.attempts_for(outcome)), max_crashes=policy.max_crashes)
+        except (Exception, SystemExit) as error:  # If the user's back-off function raises, the default is used.
+            if not callable(policy.retry.backoff):
+                raise
+            default_policy = replace(policy, retry=dataclasses.replace(policy.retry, backoff="exp"))
             message = f"{outcome.error} (the back-off function raised {describe(error)}, so the default delay is used)"
             decided = settle(self.claim, replace(outcome, error=message), default_policy, rng, self.ran)
         if outcome.lost_answer and self.options.flow is not None and not self.registered.spec.flow:
             decided = replace(decided, option_changes={**(decided.option_changes or {}), "lost_answer": True})
+        if outcome.started and self.options.origin is not None and self.options.used_key is None:
+            used_key = repeat_key(self.options, self.claim.args)
+            decided = replace(decided, option_changes={**(decided.option_changes or {}), "used_key": used_key})
         if self.registered.spec.flow:
             may_have_begun = outcome.started and not outcome.began_no_step
             decided = replace(decided, flow_version=self.registered.spec.version if may_have_begun else 0)
@@ -296,7 +316,7 @@ class Attempt(RunContextBackend):
         return claim.queue, claim.task, waited, (ticks() - self.began) // 1000 if self.began else -1
 
     def is_final(self, error: BaseException) -> bool:
-        return is_dead(self.claim, self._without_repeat(self.raised(error)), self._policy())
+        return is_dead(self.claim, self._outcome_to_settle(self.raised(error)), self._policy())
 
     def conclude(self, outcome: Outcome, rng: Rng) -> tuple[Outcome, SettleAnswer | None]:
         """Commit the task's `ctx.transaction()` if the job succeeded, or else roll it back.
@@ -346,6 +366,7 @@ def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = 
         retryable=retryable,
         spares=spares,
         outage=retryable and is_outage(error),
+        late_answer=is_late_answer(error),
         defect=defect,
     )
 

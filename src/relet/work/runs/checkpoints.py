@@ -50,6 +50,15 @@ def load(app: App, job_id: bytes, key: str) -> str | None:
         return next((row.value for row in store.insights.values([ValueKey(job_id, CHECKPOINT_NAME, key)])), None)
 
 
+def digest_of(app: App, key: str, checkpoint: str | None) -> int:
+    """Return a hash that tells a checkpoint's JSON from other values, or 0 if there is no checkpoint."""
+    from hashlib import blake2s
+
+    if checkpoint is None:
+        return 0
+    return int.from_bytes(blake2s(f"{app._hash_key()} {key} {checkpoint}".encode(), digest_size=6).digest())
+
+
 def _refuse_in_other_transaction(app: App) -> None:
     if atomic_transaction() is not None:
         raise UsageError(UNCOMMITTED_TASK_ERROR.format(where="in an atomic task"))

@@ -11,28 +11,28 @@ where r.session_id = w.session_id and r.epoch = w.epoch;
 
 -- name: step_write
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
-                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, lacked_outage,
+                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state,
                         digest, source_digest, version, off_path, early_event, breaker, holder_id)
 select w.job_id, w.round, w.name, w.key, w.seq, w.kind, w.state, w.started_at, nullif(w.ended_at, 0), nullif(w.due_at, 0),
        w.tries, w.doubt, w.task, w.args, w.undo, nullif(w.child_id, w.job_id), nullif(w.batch_id, w.job_id), w.value,
        w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming,
-       nullif(w.lacked_outage, 0), nullif(w.digest, 0), nullif(w.source_digest, 0), nullif(w.code_version, 0),
+       w.retry_state, nullif(w.digest, 0), nullif(w.source_digest, 0), nullif(w.code_version, 0),
        nullif(w.off_path, 0), nullif(w.early_event, 0), w.breaker, nullif(w.holder_id, w.job_id)
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :kind_texts, :state_texts,
             :started_at_integers, :ended_at_integers, :due_at_integers, :tries_integers, :doubt_integers, :task_texts,
             :args_texts, :undo_texts, :child_ids, :batch_ids, :value_texts, :error_kind_texts, :error_texts, :stack_texts,
-            :pending_integers, :result_no_integers, :defect_integers, :naming_integers, :lacked_outage_integers,
+            :pending_integers, :result_no_integers, :defect_integers, :naming_integers, :retry_state_texts,
             :digest_integers, :source_digest_integers, :code_version_integers, :off_path_integers, :early_event_integers,
             :breaker_texts, :holder_ids)
     as w(job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args, undo, child_id,
-         batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, lacked_outage, digest, source_digest,
+         batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state, digest, source_digest,
          code_version, off_path, early_event, breaker, holder_id)
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
     child_id = excluded.child_id, batch_id = excluded.batch_id, value = excluded.value, error_kind = excluded.error_kind,
     error = excluded.error, stack = excluded.stack, pending = excluded.pending, result_no = excluded.result_no,
-    defect = excluded.defect, lacked_outage = excluded.lacked_outage, breaker = excluded.breaker, holder_id = excluded.holder_id,
+    defect = excluded.defect, retry_state = excluded.retry_state, breaker = excluded.breaker, holder_id = excluded.holder_id,
     early_event = coalesce(excluded.early_event, relet.step.early_event)
 where relet.step.state = 'open';
 
