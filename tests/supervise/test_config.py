@@ -98,6 +98,12 @@ def test_kill_timeout_of_a_worker_is_extended_by_its_shutdown_grace_period(tmp_p
     assert found["mailer"].kill_timeout_us == 2 * MINUTE + 10 * SECOND
 
 
+def test_worker_outlives_a_killed_supervisor_by_its_grace_unless_orphan_grace_is_set(tmp_path: Path) -> None:
+    found = read(tmp_path, '[up.mailer]\ngrace = "2m"\n[up.brief]\ngrace = "2m"\norphan_grace = "1s"\n')
+    assert found["mailer"].orphan_timeout_us == 2 * MINUTE + 3 * SECOND
+    assert found["brief"].orphan_timeout_us == 4 * SECOND
+
+
 def test_worker_allowed_to_hold_its_lease_longer_also_gets_a_longer_hang_timeout(tmp_path: Path) -> None:
     found = read(tmp_path, '[up.a]\nhold_lease = "20m"\n[up.b]\nhold_lease = "1m"\n')
     assert [found[name].bounds.hang_us for name in "ab"] == [20 * MINUTE, 5 * MINUTE]

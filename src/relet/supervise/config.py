@@ -368,7 +368,8 @@ def _with_relet_defaults(program: Program) -> Program:
         port = _flag_value(program, "--port") or "8700"
         listens = (_flag_value(program, "--host") or "127.0.0.1", int(port)) if _is_port(port) else None
         return replace(program, restarts=restarts, listens=listens)
-    settings = Settings.load({"grace": _flag_value(program, "--grace")}, env={**os.environ, **program.env})
+    flags = {"grace": _flag_value(program, "--grace"), "orphan_grace": _flag_value(program, "--orphan-grace")}
+    settings = Settings.load(flags, env={**os.environ, **program.env})
     kill_us = program.kill_timeout_us + settings.grace_us
     orphan_us = program.orphan_timeout_us + settings.orphan_grace_us
     hang_us = program.bounds.hang_us and max(program.bounds.hang_us, settings.hold_lease_us)

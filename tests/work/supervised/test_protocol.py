@@ -10,10 +10,9 @@ import pytest
 from relet import State
 from relet.cli.exits import Exit
 from relet.errors import UsageError
-from relet.work.supervised.client import FORCE_EXIT_DELAY_US, inherited_supervisor_socket
+from relet.work.supervised.client import inherited_supervisor_socket
 from relet.work.supervised.protocol import VARIABLE, Died, Drain, Phase, StopWorker
 from tests.support.supervisor import Supervised
-from tests.support.units import SECOND
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
@@ -87,9 +86,8 @@ def test_stop_command_from_the_supervisor_requeues_running_jobs(sandbox: Sandbox
 
 @pytest.mark.slow
 def test_worker_requeues_its_unfinished_job_and_exits_when_its_supervisor_dies(sandbox: Sandbox) -> None:
-    assert tasks.app.settings.orphan_grace_us + FORCE_EXIT_DELAY_US == 3 * SECOND, "the default time until the exit"
     with SupervisedWorkers(sandbox) as workers:
-        worker = workers.worker()
+        worker = workers.worker("--grace", "1h", "--orphan-grace", "100ms")
         job = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         worker.vanish()
@@ -100,7 +98,7 @@ def test_worker_requeues_its_unfinished_job_and_exits_when_its_supervisor_dies(s
 @pytest.mark.slow
 def test_running_job_can_finish_in_the_grace_period_after_the_supervisor_dies(sandbox: Sandbox) -> None:
     with SupervisedWorkers(sandbox) as workers:
-        worker = workers.worker("--orphan-grace", "1h")
+        worker = workers.worker("--grace", "1h")
         job = tasks.wait_for_signal.enqueue(sandbox.ledger)
         until(sandbox.lines)
         worker.vanish()

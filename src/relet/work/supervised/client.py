@@ -118,7 +118,7 @@ class SupervisorClient:
         return bool(data)
 
     def _shut_down_orphan(self) -> None:
-        """Shut down because the supervisor has died: drain briefly, requeue the remaining jobs, and exit."""
+        """Shut down because the supervisor has died: drain, requeue the remaining jobs, and exit."""
         self._closed = True
         grace_us = self._supervised.orphan_grace_us
         self._supervised.obey(Drain(grace_us))
