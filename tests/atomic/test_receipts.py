@@ -408,7 +408,7 @@ def test_tasks_without_a_single_call_are_refused_at_the_declaration(one_shop):
             declare()
 
 
-def test_routine_class_is_atomic_only_if_the_app_has_a_database(one_shop, caplog):
+def test_atomic_routine_class_is_refused_unless_the_app_has_a_database(one_shop):
     class Tidy(Routine):
         every = "1h"
         atomic = True
@@ -416,8 +416,8 @@ def test_routine_class_is_atomic_only_if_the_app_has_a_database(one_shop, caplog
         def run(self, ctx): ...
 
     assert one_shop.app.routine(Tidy)._spec.atomic is one_shop.db
-    assert App().routine(Tidy)._spec.atomic is None
-    assert "is not atomic despite its attribute" in caplog.text
+    with pytest.raises(DefinitionError, match="database"):
+        App().routine(Tidy)
 
 
 def test_session_exists_only_in_an_atomic_task(one_shop):

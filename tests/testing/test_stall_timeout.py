@@ -2,7 +2,7 @@
 
 import pytest
 
-from relet import App, AsyncFlow, Context, Flow
+from relet import App, AsyncFlow, Context, Flow, Routine
 from relet.errors import DefinitionError
 from relet.testing import Harness, relet_test
 
@@ -101,3 +101,19 @@ def test_option_is_refused_where_progress_cannot_be_watched(app: App):
         app.wasm("words.wasm", stall_timeout="1m")
     with pytest.raises(DefinitionError, match="stall_timeout must be longer than zero"):
         app.task(stall_timeout=0)(one)
+
+
+def test_routine_class_obeys_its_stall_timeout_and_its_attempts(app: App, t: Harness):
+    class Import(Routine):
+        stall_timeout = "1m"
+        max_attempts = 2
+        version = "its own"
+
+        def run(self, ctx: Context) -> None:
+            t.advance("2m")
+
+    job = app.routine(Import).enqueue()
+    for _ in range(3):
+        t.run_until_idle()
+        t.advance("1h")
+    assert (job.state, [attempt.error for attempt in job.attempts]) == ("dead", [STALLED] * 2)

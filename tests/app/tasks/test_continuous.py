@@ -468,12 +468,8 @@ def test_periodic_task_class_is_rejected_if_it_inherits_a_misspelt_option(lite: 
 
 
 def test_class_based_scheduled_tasks_support_every_option_of_the_routine_decorator() -> None:
-    """Existing classes may have their own `max_attempts` or `stall_timeout`, and `version` is for flows."""
-    assert set(RoutineOptions.__annotations__) - set(Routine.__annotations__) == {
-        "max_attempts",
-        "stall_timeout",
-        "version",
-    }
+    """Only a flow has a `version`."""
+    assert set(RoutineOptions.__annotations__) - set(Routine.__annotations__) == {"version"}
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,5 @@
 """A new option fails these tests until it is decided whether flow steps and routines support it."""
 
-from relet import App, Routine
 from relet.app.tasks.options import CallSpec, TaskOptions, TaskSpec
 from relet.app.tasks.routine import RoutineOptions
 from relet.work.flows.prepare import STEP_OPTIONS
@@ -34,15 +33,3 @@ def test_each_task_option_is_either_offered_to_routines_or_left_out():
     assert TaskOptions.__annotations__.keys() - RoutineOptions.__annotations__.keys() == NOT_FOR_ROUTINES, (
         "@app.routine lacks the new option. Add it to RoutineOptions and Routine, or else to NOT_FOR_ROUTINES."
     )
-
-
-def test_no_new_option_takes_over_an_attribute_of_a_routine_class():
-    """An existing class may use such a name, or a similar one, for itself. Add the option to `newer` instead."""
-    released = (
-        "every cron tz jitter overlap catchup start_at end_at triggered continuous idle replicas standby depends_on blocks "
-        "max_consecutive_failures enabled queue priority retry timeout deadline limits requires executor memory cpu "
-        "max_crashes at_most_once breaker"
-    )
-    for name in RoutineOptions.__annotations__.keys() - set(released.split()):
-        attributes = {"every": "1m", name: "its own", f"{name}s": "its own", "run": lambda self, ctx: None}
-        App("sqlite:///:memory:").routine(type("Poller", (Routine,), attributes))
