@@ -170,9 +170,9 @@ class TablesMissing(SchemaMismatch):
 
 
 class LeaseLost(ReletError):
-    """This worker has lost its lease on the job, so another worker may be running the job now.
+    """This run no longer holds its job, because its worker has lost the lease or has given the run up, as after a timeout.
 
-    The database rejects all further writes from this run of the job.
+    Another run of the job may have begun. The database rejects all further writes from this one.
     """
 
 
@@ -244,8 +244,9 @@ class Verdict(ReletError):
 
 
 class Halted(BaseException):
-    """Raised inside a task with `executor="process"` to stop it, as after a timeout, a cancel or a deploy's grace period.
+    """Raised inside a task's plain function to stop it, as after a timeout, a cancel or a deploy's grace period.
 
+    A child process gets it at once, and a thread after the setting `cancel_grace`.
     `except Exception` does not catch it, so clean up in a `finally` block. If you catch it, raise it again.
     """
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from relet import App, Cancel, Context, Retry, Snooze, current
+from relet.errors import Halted
 
 app = App()
 SOON = Retry(3, backoff="fixed", first=0.05)
@@ -383,8 +384,12 @@ async def echo(value: object) -> object:
 # ── slow in their first run, with and without at_most_once ──
 def wait_for_the_bank(path: str) -> None:
     mark(path, "began")
-    while current().epoch == 1 and not _may_finish(path):
-        time.sleep(0.02)
+    try:
+        while current().epoch == 1 and not _may_finish(path):
+            time.sleep(0.02)
+    except Halted:
+        mark(path, "halted")
+        raise
     mark(path, "finished")
 
 

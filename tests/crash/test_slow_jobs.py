@@ -21,9 +21,7 @@ TASKS = (
 # The final state, how often the function began, and how often it reached its end.
 ONCE = ("succeeded", 1, 1)
 RESTARTED = ("succeeded", 2, 1)
-TWICE = ("succeeded", 2, 2)
 DEAD_PARTLY = ("dead", 1, 0)
-DEAD_BUT_DONE = ("dead", 1, 1)
 
 
 def start(harness: Harness, timeout: str | None = None, **settings: str):
@@ -42,6 +40,10 @@ def let_threads_finish(harness: Harness) -> None:
     until(lambda: sum(mark.epoch == 1 for mark in harness.marks("finished")) == 2)
 
 
+def await_halted_threads(harness: Harness, jobs) -> None:
+    until(lambda: {str(jobs[0].id), str(jobs[3].id)} <= {mark.job for mark in harness.marks("halted")})
+
+
 def late_return(harness: Harness):
     worker, jobs = start(harness, "2s", cancel_grace="5m")
     await_events(worker, "job.failed", 2)
@@ -52,12 +54,11 @@ def late_return(harness: Harness):
 
 
 def hang(harness: Harness):
-    worker, jobs = start(harness, "2s", cancel_grace="2s")
+    _, jobs = start(harness, "2s", cancel_grace="2s")
     for job in jobs:
         harness.ended(job)
         assert "_the_bank" in harness.store.insights.attempts(job.id.bytes)[0].stack
-    let_threads_finish(harness)
-    await_events(worker, "job.too_late", 2)
+    await_halted_threads(harness, jobs)
     return jobs
 
 
@@ -83,7 +84,7 @@ def lost_lease(harness: Harness):
     worker, jobs = start(harness)
     harness.store.reclaim(harness.row(jobs[0]).session_id, "lease expired")
     await_events(worker, "job.fenced", len(jobs))
-    let_threads_finish(harness)
+    await_halted_threads(harness, jobs)
     return jobs
 
 
@@ -91,10 +92,10 @@ def lost_lease(harness: Harness):
     ("incident", "by_default", "with_at_most_once"),
     [  # Each list has a thread, an async and a process task.
         (late_return, [ONCE, RESTARTED, RESTARTED], [ONCE, DEAD_PARTLY, DEAD_PARTLY]),
-        (hang, [TWICE, RESTARTED, RESTARTED], [DEAD_BUT_DONE, DEAD_PARTLY, DEAD_PARTLY]),
+        (hang, [RESTARTED, RESTARTED, RESTARTED], [DEAD_PARTLY, DEAD_PARTLY, DEAD_PARTLY]),
         (deploy, [RESTARTED, RESTARTED, RESTARTED], [DEAD_PARTLY, DEAD_PARTLY, DEAD_PARTLY]),
         (kill, [RESTARTED, RESTARTED, RESTARTED], [DEAD_PARTLY, DEAD_PARTLY, DEAD_PARTLY]),
-        (lost_lease, [TWICE, RESTARTED, RESTARTED], [DEAD_BUT_DONE, DEAD_PARTLY, DEAD_PARTLY]),
+        (lost_lease, [RESTARTED, RESTARTED, RESTARTED], [DEAD_PARTLY, DEAD_PARTLY, DEAD_PARTLY]),
     ],
     ids=["late return", "hang", "deploy", "kill", "lost lease"],
 )

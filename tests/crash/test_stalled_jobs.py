@@ -1,5 +1,6 @@
 """Rehearse `stall_timeout` with a real worker in each executor, and count the pages that each import has written."""
 
+import signal
 import time
 from contextlib import closing, contextmanager
 
@@ -10,6 +11,7 @@ import pytest
 from tests.crash import stalling_tasks, tasks
 from tests.crash.harness import Harness
 from tests.crash.stalling_tasks import IMPORTS, PAGE_S, STALL_TIMEOUT_S
+from tests.support.freezing import freeze_process
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -82,6 +84,21 @@ def test_wait_for_a_locked_store_is_not_a_stall(harness: Harness):
     with store_locked(harness):
         time.sleep(2 * STALL_TIMEOUT_S)
         assert all(len(pages_of(harness, job)) < 60 for job in jobs)
+
+    for job in jobs:
+        assert harness.ended(job).state == "succeeded"
+        assert pages_of(harness, job) == list(range(60))
+    assert not [line for line in worker.stderr_lines() if "stalled" in line]
+
+
+def test_freeze_of_the_worker_is_not_a_stall(harness: Harness):
+    jobs = [task.enqueue(harness.marks_path, 60, None) for task in IMPORTS]
+    worker = start_worker(harness)
+    until(lambda: all(pages_of(harness, job) for job in jobs))
+
+    freeze_process(worker.pid, harness.url)
+    time.sleep(1.5 * STALL_TIMEOUT_S)
+    worker.signal(signal.SIGCONT)
 
     for job in jobs:
         assert harness.ended(job).state == "succeeded"

@@ -8,10 +8,12 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 
 from relet import App, Breaker, Cancel, Context, Flow, Limit, Reject, Retry, RetryLater, Snooze, current
+from relet.errors import Halted
 
 app = App(os.environ.get("RELET_TEST_URL", "sqlite:///:memory:?name=tasks"))
 ONCE = Retry(1)
@@ -135,10 +137,27 @@ async def stubborn_async(path: str) -> None:
 @app.task(timeout=0.2, retry=ONCE)
 def stubborn(path: str) -> str:
     write(path, "begun")
+    with suppress(Halted):
+        while not signal_file(path).exists():
+            time.sleep(0.01)
     while not signal_file(path).exists():
         time.sleep(0.01)
     write(path, "late")
     return "late"
+
+
+@app.task(executor="process", retry=ONCE)
+async def fails_beside_a_branch(path: str) -> None:
+    async def upload() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            write(path, "cancelled")
+
+    async def look_up() -> None:
+        raise ValueError("bad reply")
+
+    await asyncio.gather(upload(), look_up())
 
 
 @app.task(timeout=0.2, retry=ONCE)

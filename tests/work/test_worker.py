@@ -187,7 +187,7 @@ def test_stuck_thread_is_abandoned_and_its_late_result_is_rejected(sandbox: Sand
     assert tasks.add_plainly.enqueue(1, 1).result("45s") == 2, "another thread has taken its place"
     until(lambda: sandbox.emitted("job.abandoned"))
     sandbox.let_jobs_finish()
-    until(lambda: sandbox.lines() == ["begun", "late"])
+    until(lambda: sandbox.lines() == ["begun", "late"] and sandbox.emitted("job.too_late"))
     assert tasks.add_plainly.enqueue(2, 2).result("45s") == 4, "whatever the late one said has been heard by now"
     assert (worker.status().abandoned, sandbox.row(tasks.app.job(_id(row))).result) == (1, None)
 

@@ -10,12 +10,14 @@ import asyncio
 import gc
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from types import FrameType
 from typing import Any
 
 from relet.errors import ReletError
-from relet.introspection.frames import module_of
+from relet.introspection.frames import module_of, package_of, stack_from
 
 Schedule = Callable[..., asyncio.Handle]
 
@@ -52,6 +54,22 @@ def wrap_timer_methods(loop: asyncio.AbstractEventLoop, wrap: Callable[[Schedule
             setattr(loop, name, wrap(getattr(loop, name)))
     except AttributeError:
         raise _unsupported(f"the timers of its event loop, {type(loop).__name__}, cannot be observed") from None
+
+
+def wrap_loop_method(loop: asyncio.AbstractEventLoop, name: str, wrapper: Callable[..., object]) -> None:
+    """Make a method of this loop call `wrapper` with the original and the arguments, if the loop allows that."""
+    with suppress(AttributeError):
+        setattr(loop, name, partial(wrapper, getattr(loop, name)))
+
+
+def task_creator() -> FrameType | None:
+    """In a wrapper of `create_task`, return the nearest caller outside asyncio, or None for `asyncio.shield`."""
+    for frame in stack_from(sys._getframe(2)):
+        if package_of(frame) != "asyncio":
+            return frame
+        if frame.f_code is asyncio.shield.__code__:
+            break
+    return None
 
 
 def is_called_by_a_wait() -> bool:

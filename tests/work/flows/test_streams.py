@@ -130,10 +130,12 @@ def test_step_that_has_timed_out_adds_nothing(app, t):
 
     @app.task(timeout="20ms", retry=1)
     def slow() -> None:
-        say("early")
-        resumed.wait(WAIT_SECONDS)
-        say("late")
-        has_written.set()
+        try:
+            say("early")
+            resumed.wait(WAIT_SECONDS)
+        finally:
+            say("late")
+            has_written.set()
 
     def fallback():
         resumed.set()

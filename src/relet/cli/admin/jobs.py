@@ -75,7 +75,7 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
     if any(change.did == "asked to cancel" for change in changes):
         out.info(
             f"a running job is notified within a second, and has {format_us(grace_us)} to stop. After that, a job in "
-            "its own process is killed. Any other job is abandoned: a thread keeps running, but its result is discarded"
+            "its own process is killed. Any other job is abandoned: a thread stops once its library call has returned"
         )
     if name == "snooze":
         _warn_about_sleeping_flow(host, out, changes[:MAX_CHECKED_FOR_SLEEPS])

@@ -27,12 +27,12 @@ _ACTING_FOR: ContextVar[int] = ContextVar("relet_asker", default=0)
 
 def caller_id() -> int:
     """Return an id for the async task or thread on whose behalf the current code runs."""
-    task = _current_task()
+    task = current_task()
     return _ACTING_FOR.get() or (get_ident() if task is None else id(task))
 
 
 def in_async_task() -> bool:
-    return _current_task() is not None
+    return current_task() is not None
 
 
 def loop_runs_here() -> bool:
@@ -48,7 +48,7 @@ def loop_runs_here() -> bool:
     return True
 
 
-def _current_task() -> object | None:
+def current_task() -> object | None:
     """Return the current asyncio task, or None. Importing asyncio is avoided, as it takes longer than a typical job."""
     if "asyncio" not in sys.modules:
         return None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -22,7 +22,9 @@ from relet.errors import (
     StepFailed,
     Verdict,
 )
-from relet.formats.textsafe import STACK_CHARS, clip, describe, stack_of, storable
+from relet.formats.textsafe import STACK_CHARS, clip, describe, is_library_file, stack_of, storable
+from relet.introspection.halting import HaltableThreads
+from relet.introspection.own_code import OwnCode
 from relet.job.at_most_once import without_repeat
 from relet.job.error_matching import (
     causes,
@@ -42,11 +44,16 @@ from relet.job.stored_texts import RESULT_PREFIX, UNSERIALISABLE_PREFIX
 from relet.logs import get_logger
 from relet.rules.limits.breaker import queue_breaker, task_breaker
 from relet.runtime.clock import SECOND, Rng, ticks
+from relet.runtime.forksafe import cached_property
 from relet.store.db.db_connection import SelfDeadlock
 from relet.store.port.store import EffectsTransaction
 from relet.work.connection import UNAVAILABLE_ERRORS
+from relet.work.runs.branches import Branches
 from relet.work.runs.broken_pools import was_broken_by_stop
 from relet.work.runs.context_backend import RunContextBackend, RunStop
+
+if TYPE_CHECKING:
+    from relet.app import App
 
 _LOG = get_logger("relet.results")
 _SUCCESS = Ended.SUCCESS
@@ -65,6 +72,12 @@ class Attempt(RunContextBackend):
     """The success of an atomic task, from the moment at which its commit is confirmed."""
     has_begun_step = False
     """True once a flow has begun a step in this run."""
+    thread: HaltableThreads | None = None
+    """The thread in which a plain function runs, unless it is a step in the thread of its flow."""
+    branches: Branches | None = None
+    """What async code has started beside itself, once it has started anything."""
+    active_steps: set[Attempt] | None = None
+    """The steps that a flow is running."""
     _has_logged_defect = False
 
     @abstractmethod
@@ -73,6 +86,32 @@ class Attempt(RunContextBackend):
     @abstractmethod
     def _commit(self, effects: EffectsTransaction, settle: Settle) -> SettleAnswer:
         """Commit the task's own writes together with its success."""
+
+    @cached_property
+    def own_code(self) -> OwnCode:
+        return OwnCode(self.task.fn, is_library_file)
+
+    def give_up(self) -> None:
+        """Stop the function as far as possible, because it is still running although its result can no longer count."""
+        self.is_given_up = True
+        for threads in (self.thread, self.branches and self.branches.threads):
+            if threads is not None:
+                threads.halt(self.own_code)
+        for step in self.active_steps.copy() if self.active_steps else ():
+            step.give_up()
+
+    async def end_branches(self, grace_us: int | None = None) -> None:
+        """End the branches of async code that has failed. Give them up after `grace_us`, or the app's `cancel_grace`."""
+        if (branches := self.branches) is None:
+            return
+        if grace_us is None:
+            grace_us = cast("App", self.task.app).settings.cancel_grace_us
+        try:
+            await branches.cancel_and_wait(grace_us)
+        finally:
+            if branches.are_running:
+                self.give_up()
+            branches.threads.halt(self.own_code)  # A thread may be about to begin a call.
 
     def accept_late_return(self) -> bool:
         """Record that the function has returned despite a stop, and return whether its result still counts."""
