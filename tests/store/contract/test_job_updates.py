@@ -153,7 +153,7 @@ def test_a_valid_log_line_is_stored_even_if_another_in_the_same_request_is_rejec
     assert store.insights.logs(theirs, (0, 0), 10) == []
 
 
-def test_the_progress_of_a_job_is_reset_when_it_runs_again(store: Store):
+def test_progress_of_a_job_outlasts_the_death_of_its_worker(store: Store):
     job_id = put_new(store)
     worker = Worker(store)
     worker.take()
@@ -163,4 +163,4 @@ def test_the_progress_of_a_job_is_reset_when_it_runs_again(store: Store):
 
     row = store.insights.job(job_id)
     assert row is not None
-    assert (row.percent, row.message) == (None, None)
+    assert (row.percent, row.message) == (50.0, "step 50")

@@ -35,7 +35,8 @@ cross join relet.log_line l
 where l.job_id = h.id and l.epoch = json_extract(page.value, '$[0]') and l.n = json_extract(page.value, '$[1]')
 union all
 select h.place, 0, h.claim, case when r.job_id is null then -1 else coalesce(r.progress_at, 0) end as latest,
-       coalesce(r.message, f.message), coalesce(r.percent, f.percent)
+       coalesce(r.message, f.message, case when h.claim > 0 then relet.kept_message(h.id) end),
+       coalesce(r.percent, f.percent, case when h.claim > 0 then relet.kept_percent(h.id) end)
 from head h left join relet.running r on r.job_id = h.id left join relet.flow f on f.job_id = h.id
 where h.claim is not h.epoch or latest <> h.stamp;
 

@@ -18,8 +18,10 @@ from head h cross join lateral (
     order by k.epoch, k.n limit :limit) l
 union all
 select h.place, 0, h.claim, coalesce(r.stamp, -1),
-       coalesce(r.message, (select f.message from relet.flow f where f.job_id = h.id)),
-       coalesce(r.percent, (select f.percent from relet.flow f where f.job_id = h.id))
+       coalesce(r.message, (select f.message from relet.flow f where f.job_id = h.id),
+                case when h.claim > 0 then relet.kept_message(h.id) end),
+       coalesce(r.percent, (select f.percent from relet.flow f where f.job_id = h.id),
+                case when h.claim > 0 then relet.kept_percent(h.id) end)
 from head h left join lateral (
     select coalesce(u.progress_at, 0) as stamp, u.message, u.percent from relet.running u where u.job_id = h.id limit 1) r on true
 where h.claim is distinct from h.epoch or coalesce(r.stamp, -1) <> h.stamp;
