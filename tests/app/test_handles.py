@@ -127,7 +127,7 @@ def test_job_handle_exposes_the_logs_usage_and_attempts_of_its_job(app: App) -> 
 
     job = works.options(delay=0).enqueue()
     work_off(app)
-    assert job.progress is None
+    assert job.progress == (40, "halfway")
     assert [(line.claim, line.message, line.fields) for line in job.logs] == [(1, "started", {"attempt": 1})]
     assert [(entry.kind, str(entry.amount)) for entry in job.usage] == [("pages", "3")]
     attempt = job.attempts[0]
