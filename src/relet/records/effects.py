@@ -69,10 +69,10 @@ _WORDINGS: Mapping[Effect, _Wording] = {
     Effect.UNFINISHED_REPEATED: _Wording("This copies {}, so the work will be done twice.", "unfinished job"),
     Effect.SUPERSEDED_REPEATED: _Wording("This can overwrite newer data, because a newer job may have superseded {}."),
     Effect.INTERRUPTED_REPEATED: _Wording(
-        "This includes {} that will repeat interrupted work with at_most_once. That work may already have been done."
+        "This includes {} that will repeat interrupted work that may run only once. That work may already have been done."
     ),
     Effect.INTERRUPTED_SKIPPED: _Wording(
-        "This skips {} that would repeat interrupted work with at_most_once. Check whether that work was done. To "
+        "This skips {} that would repeat interrupted work that may run only once. Check whether that work was done. To "
         "include such jobs, select them by id.",
         is_omission=True,
     ),

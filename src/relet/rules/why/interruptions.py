@@ -20,7 +20,7 @@ def advice_for_flow(child_id: str, *, is_undone: bool) -> str:
     """Return what to do about a dead flow with an interrupted child job."""
     repeat = "It cannot be retried after its undo, and a copy would" if is_undone else "A retry can"
     return (
-        f"{repeat} do the work of job {child_id} again, which has at_most_once and was cut short. Check that "
+        f"{repeat} do the work of job {child_id} again, which may run only once and was cut short. Check that "
         f"job first: relet why {child_id}"
     )
 

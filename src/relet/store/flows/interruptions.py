@@ -50,6 +50,6 @@ def repeat_warning(tx: Tx, job_id: bytes) -> str:
     if interrupted is None:
         return ""
     return (
-        f" That would do the work of job {id_text(interrupted)} again, which has at_most_once and was cut short, so "
+        f" That would do the work of job {id_text(interrupted)} again, which may run only once and was cut short, so "
         "check first how far it got."
     )
