@@ -47,7 +47,8 @@ class Origins:
         for job in jobs:
             options = job.options
             if job.idempotency_key is None and not options.reports_end:
-                if (common := (job.task, job.queue, options.tags, options.headers, job.after)) != described:
+                common = (job.task, job.queue, job.delay_us, job.run_at, options.tags, options.headers, job.after)
+                if common != described:
                     described = common
                     origin = _digest(position, _describe(job, parents))
                 if options is not given or marked.origin != origin:
@@ -71,7 +72,7 @@ def _describe(job: NewJob, parent_keys: Mapping[bytes, str]) -> list[object]:
     options = job.options
     parents = [parent_keys[after.parent_id] or after.parent_id for after in job.after]
     headers = options.headers and without_trace_headers(options.headers)
-    return [job.task, job.queue, options.tags, headers, parents]
+    return [job.task, job.queue, job.delay_us, job.run_at, options.tags, headers, parents]
 
 
 def repeat_key(options: Options, args: str) -> str | None:

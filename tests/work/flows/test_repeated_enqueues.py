@@ -65,7 +65,7 @@ def bank(app: App, t: Harness) -> Bank:
 
 
 @job_or_step
-@pytest.mark.parametrize("way", ["single", "many", "async", "transaction"])
+@pytest.mark.parametrize("way", ["single", "many", "async"])
 def test_repeat_gets_the_same_key_and_only_at_most_once_drops_it(app: App, bank: Bank, how: str, way: str):
     def body(_run: int) -> None:
         calls = [task.call(payee) for task in (bank.pay, bank.cheque) for payee in ("ann", "bob", "ann")]
@@ -74,15 +74,31 @@ def test_repeat_gets_the_same_key_and_only_at_most_once_drops_it(app: App, bank:
                 call.task.enqueue(*call.args)
         elif way == "many":
             app.enqueue_many(calls)
-        elif way == "async":
-            asyncio.run(app.aenqueue_many(calls))
         else:
-            with app.transaction():
-                app.enqueue_many(calls)
+            asyncio.run(app.aenqueue_many(calls))
 
     bank.run_twice(body, how)
     assert (bank.pattern, bank.cheques) == ("abcabc", ["ann", "bob", "ann"])
     assert all(str(UUID(key)) == key for key in bank.keys)
+
+
+@job_or_step
+def test_equal_calls_in_the_transactions_of_different_items_are_not_repeats(app: App, bank: Bank, how: str):
+    def body(run: int) -> None:
+        for _ in ("first", "second") if run == 1 else ("third",):
+            with app.transaction():
+                bank.pay.enqueue("ann")
+                bank.cheque.enqueue("ann")
+
+    bank.run_twice(body, how)
+    assert (bank.pattern, bank.cheques) == ("abc", ["ann"] * 3)
+
+
+@one_engine
+@pytest.mark.parametrize(("delays", "cheques"), [(("1d", "7d"), 2), (("1d", "1d"), 1)])
+def test_delay_tells_calls_apart(bank: Bank, delays: tuple[str, str], cheques: int):
+    bank.run_twice(lambda run: bank.cheque.options(delay=delays[run - 1]).enqueue("ann"))
+    assert len(bank.cheques) == cheques
 
 
 def test_enqueue_of_a_killed_run_is_recognized(app: App, t: Harness, bank: Bank):

@@ -19,6 +19,9 @@ from relet.runtime.clock import ticks
 
 POLL_S = 0.01
 """How often a failed run checks whether its branches have ended. A cancelled call in a thread has no future left."""
+_WHY_CANCELLED = (
+    "The job that started this asyncio task has failed. Start a task that serves several jobs in app.around_worker."
+)
 
 
 class Branches:
@@ -47,7 +50,7 @@ class Branches:
         """Cancel the tasks, and wait for them and for the threads, unless those are halted meanwhile."""
         for task in self.tasks.copy():
             if not task.cancelling():  # A second request would interrupt its cleanup.
-                task.cancel()
+                task.cancel(_WHY_CANCELLED)
         deadline = ticks() + timeout_us * 1000
         while self.are_running and not self.threads.is_halted and ticks() < deadline:  # noqa: ASYNC110  see POLL_S
             await asyncio.sleep(POLL_S)
