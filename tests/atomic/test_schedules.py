@@ -4,6 +4,7 @@ import asyncio
 from contextlib import closing
 
 import asyncpg
+import psycopg
 import pytest
 from django.db import connection
 
@@ -11,6 +12,7 @@ from relet import App
 from relet.errors import NotFound, UsageError
 from relet.testing import relet_test
 from tests.atomic.orms import AsyncShop, DjangoShop
+from tests.support.actions import work_until_idle
 from tests.support.apps import app_with
 
 
@@ -100,3 +102,20 @@ def test_async_methods_work_with_and_without_a_drivers_transaction(migrated_pg_u
 
     with App(migrated_pg_url) as app:
         asyncio.run(main(app))
+
+
+@pytest.mark.parametrize(("commits", "state"), [(True, "cancelled"), (False, "succeeded")])
+def test_queued_run_is_cancelled_only_if_the_deletion_commits(new_migrated_pg_url, commits, state):
+    reports = []
+    with App(new_migrated_pg_url) as app, psycopg.connect(new_migrated_pg_url) as driver:
+
+        @app.task
+        def send_report() -> None:
+            reports.append("sent")
+
+        schedule = app.schedules.upsert("report", send_report.call(), cron="0 8 1 1 *")
+        job = app.job(schedule.trigger())
+        with driver.transaction(force_rollback=not commits):
+            schedule.delete(tx=driver)
+        work_until_idle(app)
+        assert (job.state, len(reports)) == (state, 0 if commits else 1)

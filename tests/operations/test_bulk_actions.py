@@ -129,7 +129,7 @@ def test_undoing_a_bulk_cancel_restores_the_job_with_its_tenant_tags_and_due_tim
     assert (action.state, action.done, states(app, "b")) == ("done", 2, ["ready"])
     action = app.bulk.undo(action.id)
     assert (action.state, action.undone, action.kept, action.undoable) == ("undone", 2, 0, False)
-    assert states(app, "child") == ["cancelled", "waiting"]
+    assert [job.state for job in app.jobs.list(args={"customer": "child"})] == ["waiting", "cancelled"]
     (back,) = app.jobs.list(tenant="gold", state="scheduled")
     assert (back.args, back.tags, back.run_at) == (was.args, was.tags, was.run_at)
     with pytest.raises(Refused, match="already been undone"):

@@ -108,6 +108,13 @@ def broken_flow(app: App) -> str:
     return flow(app, bug=True)
 
 
+def undone_flow(app: App) -> str:
+    path = broken_flow(app)
+    app.dead.undo(path.removeprefix("/jobs/"))
+    work_off(app)
+    return path
+
+
 def flow_with_wrong_link(app: App) -> str:
     @app.task(name="export", retry=1)
     def export(flow: Flow) -> None:
@@ -200,7 +207,7 @@ def without_runs(place: str) -> Callable[[App], str]:
 
     def prepare(app: App) -> str:
         for queue in ("default", "email"):
-            app.jobs.cancel(queue=queue)
+            app.jobs.cancel(queue=queue, keep_steps=True)
         return place
 
     return prepare
@@ -241,7 +248,8 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
     (forgotten_queue, "silence:alerts.silence problems:alerts.unsilence"),
     ("/jobs?q=queue:email", "jobs:views.save jobs:views.delete jobs:jobs.enqueue"),
     (waiting, "job:jobs.prioritize job:jobs.snooze#2 job:jobs.snooze job:jobs.cancel"),
-    (cancelled, "job:jobs.run-again job:form job:jobs.delete"),
+    (cancelled, "job:jobs.run-again#2 job:form job:jobs.delete"),
+    (undone_flow, "job:jobs.run-again"),
     (dead, "job:dead.resolve#2 job:dead.resolve job:form"),
     (dead, "job:dead.retry"),
     (dead, "job:dead.delete"),
@@ -429,6 +437,18 @@ def test_bulk_retry_in_the_dashboard_can_continue_after_running_out_of_time(
         send(page, "confirm:form", typed="retry")
     send(page, "done:form")
     assert app.jobs.list(queue="older", state="ready")[0].id == job
+
+
+@pytest.mark.system
+def test_confirmation_of_a_cancel_offers_to_keep_the_steps(new_page: NewPage, served: str, app: App):
+    page, path = new_page(java_script_enabled=False), flow(app)
+    page.goto(served + path)
+    with page.expect_navigation():
+        form(page, "job:jobs.cancel").locator("button").press("Enter")
+    assert "`pay` will be reversed by `refund`" in page.inner_text("main")
+    send(page, "confirm:form#2")
+    assert app.job(path.removeprefix("/jobs/")).state == "cancelled"
+    assert "keep_steps" in app.job(path.removeprefix("/jobs/")).info().error
 
 
 @pytest.mark.system

@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 
 from relet.job.job import NewJob
 from relet.runtime.clock import SystemClock
-from relet.store.db.db_connection import DbConnection, Params, Row, SqlScript, SqlStep
+from relet.store.db.db_connection import DbConnection, Params, Row, SqlScript, SqlStep, Tx
 from relet.store.external_tx.transactions import Transactions, await_despite_cancellation
 from relet.store.port.store import Store
 from relet.store.relational.access import AccessMethods
@@ -64,6 +64,9 @@ class _JoinedConnection:
         found = self._run(SqlStep(name, rows, fetch=True)) if rows else []
         return found if self.cipher is None else self.cipher.decrypt_rows(name, found)
 
+    def many(self, name: str, rows: Sequence[Params]) -> None:
+        self._run(SqlStep(name, rows))
+
     def run(self, name: str, **params: Any) -> int:
         """Run a statement that writes one row. The drivers' adapters do not count rows."""
         self._run(SqlStep(name, [params]))
@@ -80,3 +83,6 @@ class _JoinedStore(ScheduleMethods, AccessMethods):
 
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
         """Do nothing, because saving a schedule enqueues no job."""
+
+    def _end_cancelled_runs(self, tx: Tx, job_ids: Sequence[bytes]) -> None:
+        """Leave that to the workers, which start no job with a cancel request. The caller's transaction may be long."""

@@ -165,7 +165,7 @@ class ScheduleMethods(StoreMethods, ABC):
         """
         with self._db.write() as tx:
             # Jobs are locked before their schedule. The second call finds only a run that was created in between.
-            _cancel_idle_runs(tx, schedule, by)
+            self._cancel_idle_runs(tx, schedule, by)
             stored = _lock_schedule(tx, schedule, "schedule_lock_for_change")
             if stored is None:
                 return False
@@ -176,7 +176,7 @@ class ScheduleMethods(StoreMethods, ABC):
                     f"by code, and worker {worker} would declare it again. Remove it from the "
                     "code first, or disable it."
                 )
-            _cancel_idle_runs(tx, schedule, by)
+            self._cancel_idle_runs(tx, schedule, by)
             return tx.run("schedule_delete", schedule=schedule) > 0
 
     def pause_schedule(self, schedule: str, by: str, reason: str) -> bool:
@@ -325,13 +325,16 @@ class ScheduleMethods(StoreMethods, ABC):
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
         """After newly created jobs are committed, connect them to the jobs that they wait for."""
 
+    def _cancel_idle_runs(self, tx: Tx, schedule: str, by: str) -> None:
+        idle = sorted(job_id for (job_id,) in tx.all("firing_idle", schedule=schedule))
+        request = {"reason": storable(f"its schedule {schedule} was deleted"), "by": storable(by), "grace_us": 0}
+        if idle:
+            tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in idle])
+            self._end_cancelled_runs(tx, idle)
+            note(Effect.RUN_CANCELLED, idle)
 
-def _cancel_idle_runs(tx: Tx, schedule: str, by: str) -> None:
-    idle = sorted(job_id for (job_id,) in tx.all("firing_idle", schedule=schedule))
-    request = {"reason": storable(f"its schedule {schedule} was deleted"), "by": storable(by), "grace_us": 0}
-    if idle:
-        tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in idle])
-        note(Effect.RUN_CANCELLED, find_and_cancel(tx, idle))
+    def _end_cancelled_runs(self, tx: Tx, job_ids: Sequence[bytes]) -> None:
+        find_and_cancel(tx, job_ids)
 
 
 def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
