@@ -54,6 +54,8 @@ def past_tense(verb: str) -> str:
 def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
     """Return the label of a confirmation button, such as "Cancel 2,500 jobs"."""
     jobs = f" {'at least ' if preview.get('more') else ''}{plural(preview['changing'], 'job')}" if preview else ""
+    if verb == "cancel" and not preview:  # A bare "Cancel" would look like the way out of the question.
+        return "Cancel this job"
     return f"Run{jobs} again" if verb in ("again", "run") else f"{verb.capitalize()}{jobs}"
 
 
