@@ -127,7 +127,7 @@ def pay_apart(ctx: Context, path: str) -> str:
     return "paid"
 
 
-@app.task(retry=ONCE)
+@app.task(retry=Retry(on=()))
 def pay_badly(ctx: Context, path: str, how: str) -> str:
     """Make one of the task's own SQL statements fail during the first run, in the way that `how` selects."""
     mark(path, "began")

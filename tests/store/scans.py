@@ -31,6 +31,9 @@ SMALL_INDEXES = {
 
 STATES = "waiting scheduled ready dead"
 DELIBERATE_SCANS = {
+    "A bulk cancel asks once whether it has to search for flows. The scan stops at the first undo job.": {
+        "undo_any_waiting": "waiting",
+    },
     "It reads only the first or last entry of an index, or one for each queue.": {
         "dead_latest_below": "dead",
         "health_check_confirm": "ready",

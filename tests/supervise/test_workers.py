@@ -239,6 +239,7 @@ def test_job_interrupted_by_killing_the_supervisor_finishes_under_a_new_supervis
             (tmp_path / "hold").unlink()
             until(lambda: not alive(pids))
         with Up(tmp_path, {"primary": WORKER}, tasks=TASKS) as successor:
+            successor.until("primary", "online")
             assert app.job(job_id).result("45s")
             assert successor.end() == 0
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
-from relet import App
+from relet import App, Retry
 from tests.support.waiting import until
 
 app = App()
@@ -97,7 +97,7 @@ def hold_in_forked_child() -> None:
     hold("forked child")
 
 
-@app.task(max_attempts=1)
+@app.task(retry=Retry(on=()))
 def hold_in_pool() -> None:
     with FORK.Pool(2) as pool:
         held = pool.apply_async(hold, ["busy"])
@@ -106,7 +106,7 @@ def hold_in_pool() -> None:
         held.get()
 
 
-@app.task(max_attempts=1)
+@app.task(retry=Retry(on=()))
 def hold_in_executor() -> None:
     with ProcessPoolExecutor(2, FORK) as pool:
         pool.submit(hold, "pool").result()

@@ -380,7 +380,7 @@ def commit_slowly_apart(ctx: Context) -> None:
     commit_slowly.fn(ctx)
 
 
-@app.task(retry=ONCE)
+@app.task
 def poison(path: str) -> None:
     """Kill the current process on every run."""
     write(path, f"poison {current().epoch} {os.getpid()}")

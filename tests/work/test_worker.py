@@ -443,7 +443,7 @@ def test_job_still_running_after_the_shutdown_grace_period_is_requeued_without_u
 @pytest.mark.slow
 def test_stopping_a_worker_requeues_even_a_job_that_cannot_be_interrupted(sandbox: Sandbox) -> None:
     worker = sandbox.worker()
-    job = tasks.stubborn.options(timeout="1h").enqueue(sandbox.ledger)
+    job = tasks.stubborn.options(timeout="1h", max_attempts=2).enqueue(sandbox.ledger)
     until(sandbox.lines)
     worker.stop()
     assert worker.wait(WAIT_SECONDS)

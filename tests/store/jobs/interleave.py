@@ -126,8 +126,9 @@ class Interleaved:
 class Operator(ControlMethods):
     """The store's job control methods (such as cancel), running on the wrapped connection."""
 
-    def __init__(self, db: Interleaved) -> None:
+    def __init__(self, db: Interleaved, store: Store) -> None:
         self._db = db
+        self.insights = store.insights
         self.real_clock = SystemClock()
 
 
@@ -144,7 +145,7 @@ def interleave(
     other = CompetingAction(bed, theirs, act)
     db = Interleaved(mine, other, at)
     try:
-        answer = method(Operator(db))
+        answer = method(Operator(db, mine))
     finally:
         if db.happened:
             other.finish()

@@ -147,7 +147,7 @@ def test_counts_cover_each_job_once_across_pages(app: App, shop: Shop, t: Harnes
     t.run_until_idle()
     selection = {"which": [job.id for job in app.jobs.walk(task="ship")]} if by_id else {"all": True}
 
-    assert app.bulk.preview("cancel", pending=True).flows_to_undo == 3
+    assert app.bulk.preview("cancel", pending=True, undo_steps=True).flows_to_undo == 3
     assert app.jobs.cancel(**selection, keep_steps=True, dry_run=True) == size + 4
     assert app.jobs.cancel(**selection, keep_steps=True) == size + 4
     assert app.jobs.counts()["cancelled"] == size + 4
