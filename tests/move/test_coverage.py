@@ -52,6 +52,7 @@ def test_moving_a_database_covers_every_sequence_and_counter_in_the_schema(new_s
 
 def test_move_disables_every_insert_trigger_that_is_not_known_to_be_harmless(new_store: NewStore, migrated_pg_url: str):
     harmless = {"ready_ring", "ready_commit", "limit_changed", "tell", "tell_new", "order_arrived", "tasks_changed"}
+    harmless |= {"second_origin"}
     triggers = run_sql(migrated_pg_url, "select tgname from pg_trigger where tgtype & 4 <> 0")
     assert {name for (name,) in triggers} - harmless == set(SUSPENDED_TRIGGERS.values())
     on_insert = "select name from sqlite_master where type = 'trigger' and sql like '% insert on %'"

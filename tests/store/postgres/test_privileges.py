@@ -256,9 +256,12 @@ def test_producer_role_can_enqueue_jobs_but_cannot_delete_job_history(url: str, 
     producer_url = url_for(url, create_role(PRODUCER))
     before = snapshot(raw)
 
-    assert unguarded_functions(raw, producer_url) == ["delete_key_locks", "listen_out"], (
-        "it may lock keys and change webhooks"
-    )
+    assert unguarded_functions(raw, producer_url) == [
+        "advance_sequences",
+        "delete_key_locks",
+        "listen_out",
+        "record_home",
+    ], "it may draw from sequences, lock keys, and change webhooks and the table origin"
     after = snapshot(raw)
     assert after.keys() == before.keys()
     assert [after[name] for name in ("job", "finished", "retired")] == [
