@@ -19,7 +19,7 @@ from relet.settings import Settings
 from tests.support.pages import ROOT
 
 LATENCY_SAMPLES = 40
-SERVER_COMMAND = (sys.executable, "-m", "relet", "web", "-A", "examples.remote.tasks", "--port", "0")
+SERVER_COMMAND = (sys.executable, "-m", "relet", "web", "-A", "examples.remote.tasks", "--port", "0", "--auth", "off")
 WORKER_COMMAND = ("node", str(ROOT / "examples" / "remote" / "worker.mjs"))
 
 

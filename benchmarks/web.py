@@ -203,7 +203,7 @@ def running_web_server(testbed: Testbed, url: str) -> Generator[tuple[int, int]]
     """Run `relet web` on this store, and yield its process id and its port."""
     environment = {**os.environ, "BENCH_DIR": str(testbed.home)}
     process = subprocess.Popen(
-        [sys.executable, "-m", "relet.cli", "web", "--port", "0", "--url", url],
+        [sys.executable, "-m", "relet.cli", "web", "--port", "0", "--auth", "off", "--url", url],
         env=environment,
         stderr=subprocess.PIPE,
         text=True,

@@ -15,7 +15,6 @@ x-node: &node
   environment:
     RELET_URL: cluster:////cluster/cluster.toml
     RELET_LOCK_DIR: /run/relet/locks
-    # Behind a proxy, keep --auth on in the web command of the app's relet.toml.
     FORWARDED_ALLOW_IPS: "${FORWARDED_ALLOW_IPS:-127.0.0.1}"
   # On the first start, node1 initializes the cluster, and the other nodes wait for its cluster.toml.
   entrypoint:

@@ -260,7 +260,7 @@ def deployments(values: str, folder: Path) -> dict[str, dict[str, Any]]:
 def test_documented_helm_values_turn_on_single_sign_on(tmp_path: Path) -> None:
     (values,) = [one.text for one in blocks_of(ROOT / "docs/reference/helm.md") if "sso:" in one.text]
     command = " ".join(deployments(values, tmp_path)["relet-web"]["template"]["spec"]["containers"][0]["args"])
-    assert "--auth on --root-path /relet --sso-proxy 10.8.0.0/28" in command
+    assert "--root-path /relet --sso-proxy 10.8.0.0/28" in command
     assert command.endswith("--sso-role *=viewer --sso-role ops=operator")
 
 

@@ -289,7 +289,7 @@ def test_secret_command_line_argument_is_redacted():
     assert shown[-3:] == ["--port", "80", "postgresql://a:***@db"]
 
 
-@pytest.mark.parametrize("text", ["start it with --auth on.", "relet web --auth=off", "--auth auto --port 80"])
+@pytest.mark.parametrize("text", ["start it with --auth on.", "relet web --auth=off", "--auth off --port 80"])
 def test_auth_option_is_not_redacted_when_its_value_is_on_off_or_auto(text: str):
     assert Redactor().text(text) == text
     assert Redactor().command(text.split()) == text.split()

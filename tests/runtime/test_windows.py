@@ -128,7 +128,7 @@ def test_locked_file_is_reported_as_locked_after_an_unrelated_error(project: Pro
 
 
 def test_dashboard_serves_pages_on_windows_and_stops_at_ctrl_c(project: Project):
-    server = project.relet("web", "--port", "0")
+    server = project.relet("web", "--port", "0", "--auth", "off")
     server.wait_for_output("/admin/workers")
     (port,) = re.findall(r"127.0.0.1:(\d+)/admin/workers", server.output)
 

@@ -83,26 +83,37 @@ def proxied(nginx: str, server_block: str, upstream: str, folder: Path) -> Gener
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("flags", "status"), [((), 401), (("--auth", "off"), 200)], ids=["default", "off"])
-def test_request_forwarded_by_a_proxy_requires_sign_in_unless_auth_is_turned_off(
+@pytest.mark.parametrize(
+    ("flags", "status"), [((), 401), (("--auth", "on"), 401), (("--auth", "off"), 200)], ids=["default", "on", "off"]
+)
+def test_local_and_forwarded_requests_need_sign_in_unless_auth_is_turned_off(
     app: App, tmp_path: Path, flags: tuple[str, ...], status: int
 ):
     with (
         relet_web(app, tmp_path, *flags) as address,
         httpx2.Client(base_url=address, timeout=120, trust_env=False) as client,
     ):
-        assert client.get(WHOAMI).json()["role"] == "admin"
+        assert client.get(WHOAMI).status_code == status
+        assert client.get("/metrics").status_code == status
+        assert client.get("/livez").status_code == 200
         assert client.get(WHOAMI, headers={"x-forwarded-for": "203.0.113.9"}).status_code == status
-    assert "--auth on" in (tmp_path / "web.log").read_text()
+
+
+@pytest.mark.slow
+def test_link_that_the_server_prints_by_default_signs_in_an_admin(app: App, tmp_path: Path):
+    with relet_web(app, tmp_path) as address, httpx2.Client(base_url=address, timeout=120, trust_env=False) as browser:
+        until(lambda: "code=" in (tmp_path / "web.log").read_text(), 120)
+        (code,) = re.findall(r"/sign-in/link\?code=(\S+)", (tmp_path / "web.log").read_text())
+        assert browser.post("/sign-in", data={"code": code}).status_code == 303
+        assert browser.get(WHOAMI).json()["role"] == "admin"
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("auth", ["auto", "on"])
-def test_user_can_sign_in_behind_documented_nginx_config(app: App, nginx: str, tmp_path: Path, auth: str):
+def test_user_can_sign_in_behind_documented_nginx_config(app: App, nginx: str, tmp_path: Path):
     token = app.tokens.add("ann", role="operator").token
     app.tasks["mail.send"].enqueue("ann")
     with (
-        relet_web(app, tmp_path, "--auth", auth) as address,
+        relet_web(app, tmp_path) as address,
         proxied(nginx, documented_server(), address, tmp_path) as browser,
     ):
         browser.headers.update({"host": "jobs.example:8080", "origin": "http://jobs.example:8080"})
@@ -120,9 +131,7 @@ def test_user_can_sign_in_behind_documented_nginx_config(app: App, nginx: str, t
 
 
 @pytest.mark.system
-@pytest.mark.parametrize(
-    ("auth", "http_version", "status"), [("auto", "1.0", 401), ("on", "1.1", 401), ("off", "1.0", 200)]
-)
+@pytest.mark.parametrize(("auth", "http_version", "status"), [("on", "1.1", 401), ("off", "1.0", 200)])
 def test_requests_through_nginx_need_sign_in_even_without_forwarding_headers(
     app: App, nginx: str, tmp_path: Path, auth: str, http_version: str, status: int
 ):

@@ -8,10 +8,8 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.cli import main
 from relet.operations.registry import OPERATIONS
 from relet.operations.tokens import IssuedToken, make_link
-from relet.web.forwarding import is_local
 from relet.web.remote.operations import TURNS
 from relet.web.serve import LOOPBACK
 from relet.web.visitor import Role
@@ -19,20 +17,7 @@ from relet.web.visitor import Role
 API = "/api/v1"
 PAGES = "/admin/workers"
 FORWARDED = {"x-forwarded-for": "203.0.113.9"}
-FORWARDING_HEADERS = (
-    "Forwarded",
-    "X-Forwarded-For",
-    "X-Forwarded-Host",
-    "X-Forwarded-Proto",
-    "X-Forwarded-Anything",
-    "X-Real-IP",
-    "Via",
-    "CF-Connecting-IP",
-    "True-Client-IP",
-    "Fly-Client-IP",
-    "X-Envoy-External-Address",
-    "Tailscale-User-Login",
-)
+FORWARDING_HEADERS = ("Forwarded", "X-Forwarded-For")
 
 
 def client_of(app: App, address: str = "127.0.0.1") -> TestClient:
@@ -46,12 +31,11 @@ def site(app: App) -> Iterator[TestClient]:
         yield client
 
 
-def test_request_with_any_proxy_forwarding_header_requires_sign_in(site: TestClient):
+def test_request_with_a_forwarding_header_requires_sign_in(site: TestClient):
     for name in FORWARDING_HEADERS:
         for value in ("127.0.0.1", ""):
             answer = site.get(f"{API}/whoami", headers={name: value})
             assert answer.status_code == 401, name
-            assert "--auth on" in answer.json()["detail"]
     assert site.get(f"{API}/whoami").json()["role"] == "admin"
 
 
@@ -69,16 +53,14 @@ def test_proxied_request_without_credentials_gets_401_on_every_api_route(site: T
     routes += [(method, "/api/admin/dead-letter-queue") for method in ("GET", "PATCH", "DELETE")]
     for method, path in routes:
         answer = site.request(method, path, headers=FORWARDED)
-        assert (answer.status_code, "--auth on" in answer.text) == (401, True), path
+        assert answer.status_code == 401, path
 
 
-def test_browser_behind_a_proxy_is_redirected_to_a_page_that_explains_why_it_must_sign_in(site: TestClient):
+def test_browser_behind_a_proxy_is_redirected_to_the_sign_in_page(site: TestClient):
     assert site.get(PAGES).status_code == 200
     for method, path in (("GET", ""), ("GET", "/export/jobs.csv"), ("POST", "/do/queues.pause")):
         answer = site.request(method, PAGES + path, headers=FORWARDED)
         assert answer.headers["location"].startswith("/sign-in"), path
-    assert "--auth on" in site.get("/sign-in", headers=FORWARDED).text
-    assert "--auth on" not in site.get("/sign-in").text
 
 
 def test_public_routes_treat_a_proxied_request_as_not_signed_in(site: TestClient, closed_site: TestClient):
@@ -130,21 +112,8 @@ def test_browser_signs_in_and_sends_a_form_through_a_proxy(
 
 def test_request_with_an_unknown_host_header_is_refused_with_advice_to_turn_auth_on(site: TestClient):
     answer = site.get(f"{API}/whoami", headers={"host": "jobs.example"})
-    assert (answer.status_code, "--auth on" in answer.text) == (421, True)
+    assert (answer.status_code, "Turn sign-in on" in answer.text) == (421, True)
 
 
 def test_proxied_request_gets_admin_access_when_sign_in_is_disabled(open_site: TestClient):
     assert open_site.get(f"{API}/whoami", headers=FORWARDED).json()["role"] == "admin"
-
-
-def test_help_of_the_web_command_recommends_turning_auth_on_behind_a_proxy(capsys: pytest.CaptureFixture[str]):
-    main(["web", "--help"])
-    assert "behind a proxy, use --auth on" in " ".join(capsys.readouterr().out.split())
-
-
-@pytest.mark.parametrize(
-    ("difference", "expected"), [({}, True), ({"http_version": "1.0"}, False), ({"client": None}, False)]
-)
-def test_request_is_not_local_if_it_may_have_come_through_a_proxy(difference: dict[str, object], expected: bool):
-    """HTTP/1.0 and a missing client address both count as signs of a proxy."""
-    assert is_local({"client": ("127.0.0.1", 4711), "http_version": "1.1", "headers": [], **difference}) is expected

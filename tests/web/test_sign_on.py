@@ -103,11 +103,6 @@ def test_root_path_option_is_normalized_and_invalid_values_are_refused():
             parse_root_path(text)
 
 
-def test_single_sign_on_requires_sign_in_even_on_loopback():
-    sign_on = parse_sign_on([PROXY], ["ops=admin"], USER, GROUPS)
-    assert [server_options("127.0.0.1", 0, "auto", sign_on=given).sign_in for given in (None, sign_on)] == [False, True]
-
-
 def test_overlong_or_unprintable_user_name_is_refused(app: App):
     with client_of(app) as client:
         for name in ("a" * 1000, "ann\tbob"):

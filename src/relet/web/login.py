@@ -17,7 +17,7 @@ def routes(auth: Auth) -> list[Route]:
     """Return the `/sign-in` and `/sign-out` routes."""
 
     async def show_form(request: Request) -> Response:
-        return render_response(request, "sign_in.html", why=auth.proxy_notice(request))
+        return render_response(request, "sign_in.html", why="")
 
     async def show_link(request: Request) -> Response:
         """Show the page of a single-use sign-in link, on which the user must press a button to sign in.

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from relet.runtime.events import Emitter, silent
-from relet.web.forwarding import is_local
+from relet.web.loopback import is_local
 from relet.web.pages.page import ROOT
 from relet.web.paths import encoded_path, with_mount_point
 from relet.web.problem import MEDIA_TYPE, HttpProblem, too_large
@@ -59,7 +59,7 @@ class GuardMiddleware:
         `hosts` lists the names that the Host header may contain. If it is empty, all are accepted. On a loopback
         address, this check prevents DNS rebinding, in which another site points its own name at this server.
 
-        With `hosts_only_if_local`, requests that come through a proxy skip the check. They have to sign in anyway, so
+        With `hosts_only_if_local`, requests that are not local skip the check. They have to sign in anyway, so
         rebinding gains an attacker nothing.
 
         `request_context` returns a context manager that is entered around each request.
@@ -107,9 +107,8 @@ class GuardMiddleware:
             return HttpProblem(
                 "host",
                 421,
-                f"This server does not accept the host name {host!r}. Behind a proxy, start relet web with --auth on. "
-                "To admit everyone who uses that name as an admin, without sign-in, use: "
-                f"relet web --allow-host {host}",
+                f"This server does not accept the host name {host!r} while sign-in is off. Turn sign-in on. Or, to "
+                f"admit everyone who uses that name as an admin, start relet web with: --allow-host {host}",
             )
         if "transfer-encoding" in headers and "content-length" in headers:
             return HttpProblem(

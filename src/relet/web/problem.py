@@ -97,13 +97,6 @@ TOKEN_INVALID = (
 )
 
 
-PROXY_NOTICE = (
-    "This request came through a proxy or from another host, so it must sign in. "
-    "Behind a proxy, start relet web with --auth on. "
-    "Use --auth off only if the proxy itself makes every visitor sign in."
-)
-
-
 def unauthorized(detail: str = TOKEN_MISSING) -> HttpProblem:
     return HttpProblem("unauthorized", 401, detail, headers={"WWW-Authenticate": 'Bearer realm="relet"'})
 

@@ -477,7 +477,7 @@ def test_relets_commands_find_an_unchanged_application(shop):
 
     assert "boot steps" not in report
     assert "Flower" not in report
-    with shop.folder().serving("-m", "relet", "web", "-A", "shop", "--port", "PORT") as client:
+    with shop.folder().serving("-m", "relet", "web", "-A", "shop", "--auth", "off", "--port", "PORT") as client:
         shop.tasks.add.delay(1, 2)
         assert "shop.add" in client.get("/admin/workers/jobs").text
 

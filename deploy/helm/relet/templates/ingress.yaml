@@ -1,6 +1,5 @@
 {{- if (.Values.ingress).enabled }}
 {{- $host := required "Set ingress.host to the dashboard's host name." .Values.ingress.host }}
-# The web server runs with --auth on, so every visitor through this Ingress must sign in.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

@@ -23,7 +23,7 @@ from relet.web.auth import reject_cross_site
 from relet.web.pages.layout import Layout
 from relet.web.pages.page import Page, PageData
 from relet.web.probes import Probes
-from relet.web.problem import HttpProblem, problem_of, too_many_requests
+from relet.web.problem import HttpProblem, problem_of, too_many_requests, unauthorized
 from relet.web.render import common_variables, render_block, render_template, zone_name
 
 REFRESH_INTERVAL_S = 1.0
@@ -70,7 +70,7 @@ class LiveUpdates:
         reject_cross_site(request)
         visitor = await self._layout.auth.visitor(request)
         if visitor is None:
-            raise self._layout.auth.sign_in_required(request, "You are not signed in.")
+            raise unauthorized("You are not signed in.")
         page, path_params, query = self._layout.find_page(request.query_params.get("at", ""))
         if not page.blocks:
             raise HttpProblem("not-found", 404, "There is no page with live updates at this address.")
