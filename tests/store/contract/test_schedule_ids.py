@@ -60,7 +60,7 @@ def test_schedule_fires_although_the_origin_was_deleted(store: Store, bed: Bed):
     try:
         assert (len(fired_ids(store)), store.insights.origin()) == (1, "")
     finally:
-        bed.rows(f"insert into relet.origin values ('{origin}')")
+        bed.rows(f"insert into relet.origin (name) values ('{origin}')")
 
 
 def test_backfill_of_a_due_time_is_new_work(store: Store, bed: Bed):
