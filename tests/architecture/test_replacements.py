@@ -33,8 +33,8 @@ DOCUMENTED = {
 """The settings and hooks that a library offers. Setting one replaces nothing."""
 OWN = """
     _message.enter_pool app.* args.command_line combined.* error.* gates[candidate.at].busy gates[candidate.at].more
-    gates[key].behind instance.* message.enter_pool module.* other.* other._result_label other._wire parser.rare
-    registered.fn request.timer row.* run.* run.begin_effects scoped._prefix sent.* single.* task._call_options task.fn
+    gates[key].behind instance.* message.enter_pool module.* other.* other._converts_keys other._result_label other._wire
+    parser.rare registered.fn request.timer row.* run.* run.begin_effects scoped._prefix sent.* single.* task._call_options task.fn
     task.is_async
 """
 """Assignments that look foreign, but fill an object that Relet has created, or add an attribute of Relet's own."""

@@ -17,9 +17,8 @@ import msgspec
 import pydantic
 import pytest
 
-from relet.codec import trailer
+from relet.codec import parse_argument_text, trailer
 from relet.codec.by_name import encode_by_name, encode_event
-from relet.codec.payload import parse_argument_text
 from relet.codec.task_codec import Codec
 from relet.errors import PayloadError
 
@@ -296,7 +295,6 @@ def reordered() -> OrderedDict[str, int]:
         Low.ONE,
         reordered(),
         defaultdict(list[int], a=[1]),
-        {7: 1, 1.5: 2, None: 3, False: 4},
     ],
 )
 def test_parameter_without_a_type_hint_accepts_the_values_that_json_dumps_accepts(value: Any) -> None:

@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
 
+from relet.codec import parse_argument_text
 from relet.codec.by_name import encode_by_name
-from relet.codec.payload import parse_argument_text, parse_json
+from relet.codec.payload import parse_json
 from relet.codec.task_codec import Codec
 from relet.errors import PayloadError
 

@@ -137,3 +137,13 @@ def test_size_suffixes_such_as_k_and_mb_are_parsed_as_powers_of_1024(written: in
 def test_invalid_size_is_refused_with_an_error_that_names_the_option(written: int | str) -> None:
     with pytest.raises(UsageError, match=r"^memory: .*512M"):
         to_bytes(written, name="memory")
+
+
+@pytest.mark.parametrize("written", ["1M", "6 M", "1.5M", "in 3M", "2M from now"])
+def test_lone_capital_m_is_refused_because_it_may_mean_months(written: str) -> None:
+    with pytest.raises(UsageError, match="may mean minutes or months"):
+        to_us(written, name="every")
+
+
+def test_capital_m_means_minutes_where_months_are_impossible() -> None:
+    assert [to_us(text, name="delay") / 1e6 for text in ("1H30M", "5M30S", "5 MIN", "250MS")] == [5400, 330, 300, 0.25]

@@ -271,3 +271,23 @@ def test_relet_section_of_pyproject_must_be_a_table(tmp_path: Path) -> None:
 
 def test_mock_mode_is_refused_for_a_cluster(tmp_path: Path) -> None:
     assert "mock" in load_error(tmp_path, env={"RELET_URL": "cluster:///data", "RELET_MOCK": "1"})
+
+
+@pytest.mark.parametrize("name", ["keep_finished", "keep_dead", "keep_audit"])
+def test_short_retention_needs_a_unit(tmp_path: Path, name: str) -> None:
+    assert 'Write "365d" for days' in load_error(tmp_path, code={name: 365})
+    assert "has no unit" in load_error(tmp_path, env={f"RELET_{name.upper()}": "365"})
+    for value, seconds in (("365s", 365), (86400, 86400)):
+        assert getattr(load(tmp_path, code={name: value}), f"{name}_us") == seconds * SECOND
+
+
+@pytest.mark.parametrize("make", [Path.mkdir, lambda path: path.symlink_to("gone.toml")], ids=["folder", "link"])
+def test_unreadable_relet_toml_is_an_error(tmp_path: Path, make: Any) -> None:
+    make(tmp_path / "relet.toml")  # Permissions would not stop root.
+    assert "relet.toml cannot be read" in load_error(tmp_path, code={"url": "sqlite:///jobs.db"})
+
+
+def test_unreadable_pyproject_is_an_error_only_if_nothing_else_names_the_store(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").mkdir()
+    assert "pyproject.toml cannot be read" in load_error(tmp_path)
+    assert load(tmp_path, code={"url": "sqlite:///jobs.db"}).url == "sqlite:///jobs.db"

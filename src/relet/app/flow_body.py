@@ -18,6 +18,11 @@ Arguments = tuple[Sequence[object], Mapping[str, object]]
 class FlowBody(ReplayedCode, Protocol):
     """The code between the steps of a flow. In a synchronous flow, the coroutines block and never suspend."""
 
+    @property
+    def converts_keys(self) -> bool:
+        """Whether dictionary keys that JSON would change become text in this flow, instead of being refused."""
+        ...
+
     def can_save(self, app: object, tx: object | None, *, is_async: bool) -> bool:
         """Return whether the caller's call can become a step. Otherwise it stays plain, and needs `before_effect`."""
         ...
@@ -47,6 +52,11 @@ def flow_that_saves(app: object, tx: object | None = None, *, is_async: bool) ->
         return None
     body = cast("FlowBody", code)
     return body if body.can_save(app, tx, is_async=is_async) else None
+
+
+def flow_converts_keys() -> bool:
+    """Return whether the caller is the own code of a flow that `converts_keys`."""
+    return (code := flow_body()) is not None and cast("FlowBody", code).converts_keys
 
 
 def before_plain_effect(effect: str, *, is_repeatable: bool = False) -> None:

@@ -14,7 +14,7 @@ from relet.formats.textsafe import shown
 
 HELP = """\
 arguments of the task:
-  name=value        parsed as JSON if possible, otherwise as text; always text for a `str` parameter
+  name=value        converted by the parameter's type hint; without one, JSON if possible, otherwise text
   name:=value       always parsed as JSON
   value             values without a name fill the parameters in order
   '{"name": ...}'   one JSON object with all arguments; - reads it from stdin

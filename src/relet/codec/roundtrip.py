@@ -14,6 +14,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
+from itertools import count
 from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
@@ -74,6 +75,33 @@ def find_difference(
     if kind is type(received) and not _equal_or_incomparable(sent, received):
         return path, _secret_value_message(sent) if hasattr(kind, "get_secret_value") else _ALTERED
     return None
+
+
+def find_changed_key(sent: Any, received: Any, path: str = "") -> Difference | None:
+    """Return the first dictionary in `sent` with a key that is not text, and that its decoded JSON does not have."""
+    members: Iterable[tuple[Any, Any, Any]]
+    if isinstance(sent, Mapping):
+        entries = cast("Mapping[Any, Any]", sent)
+        for key in entries:
+            if not isinstance(key, str) and isinstance(received, dict) and key not in received:
+                advice = f"use text as keys, or a type hint such as dict[{type(key).__name__}, …]"
+                return path, f"its key {shown(key)} would arrive as text; {advice}"
+        members = ((key, member, _member(received, key)) for key, member in entries.items())
+    elif isinstance(sent, list | tuple) and isinstance(received, list | tuple):
+        members = zip(count(), cast("list[Any]", sent), cast("list[Any]", received))
+    else:
+        record = cast("object", sent)
+        members = ((name, getattr(record, name, None), _member(received, name)) for name in fields_of(record))
+    for name, member, arrived in members:
+        if type(member) in _SIMPLE:
+            continue
+        if difference := find_changed_key(member, arrived, f"{path}.{name}" if path else str(name)):
+            return difference
+    return None
+
+
+def _member(value: Any, name: Any) -> Any:
+    return cast("dict[Any, Any]", value).get(name) if isinstance(value, dict) else getattr(value, str(name), None)
 
 
 def _describe_data_loss(sent: Any, received: Any) -> str:

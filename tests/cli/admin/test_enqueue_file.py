@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterator
-from datetime import date
+from datetime import date, datetime
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,6 @@ from relet.codec import Codec
 from tests.cli.conftest import Cli, CommandResult
 
 TASKS = """
-import signal
 from decimal import Decimal
 from relet import App
 
@@ -26,13 +25,6 @@ app = App()
 
 @app.task(queue="billing")
 def bill(order_id: int, postcode: str | None, total: Decimal = Decimal(0), paid: bool = False) -> None: ...
-
-
-@app.around_enqueue
-def interrupt(enqueue):
-    if enqueue.jobs[0].queue == "interrupted":
-        signal.raise_signal(signal.SIGINT)
-    yield
 """
 HEADER = "order_id,postcode,total,paid\n"
 PLAIN = HEADER + "1,12345,19.90,true\n2,,,\n"
@@ -60,7 +52,7 @@ class Project:
 
 @pytest.fixture
 def project(cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
-    monkeypatch.setattr(enqueue_file, "ROWS_PER_TRANSACTION", 2)
+    monkeypatch.setattr(enqueue_file, "ROWS_PER_PROGRESS", 2)
     with App(shared_url) as app:
         yield Project(cli, app)
 
@@ -76,6 +68,12 @@ def project(cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Itera
             '{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": true}\n\n{"order_id": 2, "postcode": null}',
             id="json-lines",
         ),
+        pytest.param(
+            '[{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": true},\n{"order_id": 2, "postcode": null}]',
+            id="json-array",
+        ),
+        pytest.param(PLAIN.replace("2,,", "2,NULL,"), id="mysql"),
+        pytest.param(PLAIN.replace("2,,", "2,\\N,").replace(",", "\t").replace("true", "t"), id="psql-copy"),
     ],
 )
 def test_each_row_of_an_argument_file_becomes_a_job_in_the_queue_of_its_task(
@@ -102,7 +100,10 @@ def test_invalid_argument_file_is_rejected_with_the_reason_and_nothing_is_enqueu
         ("order_id,postcode,\n1,,5\n", "without a title"),
         ("order_id,Order ID\n1,2\n", "two columns"),
         ('{"order_id": 1, "postcode": null}\n{"order_id": 2', "line 2: each line must hold one JSON object"),
-        ("[{}]", "JSON array"),
+        ('[{"order_id": 1, "postcode": null}, 2]', "item 2: it is not a JSON object"),
+        (PLAIN + "3,,NULL,\n", "line 4: total is NULL, which is SQL's missing value"),
+        (PLAIN + "postcode,order_id,total,paid\n", "line 4: this looks like a second header"),
+        (" order_id | postcode\n----------+---------\n 1 | N1\n", "line 2: this is the ruler or the footer"),
         (b"PK\x03\x04\0", "Save it as CSV"),
         ("\n", "empty"),
     ):
@@ -120,26 +121,22 @@ def test_command_line_arguments_and_options_apply_to_every_row_of_the_file(proje
     assert [(entry.act, entry.outcome) for entry in project.app.audit()] == [("jobs.enqueue", "done")]
 
 
-def test_interrupted_file_enqueue_prints_the_flags_that_resume_it_without_duplicates(project: Project) -> None:
-    stopped = project.enqueue(FIVE_ROWS, "--queue", "interrupted")
-    assert stopped.status == 130
-    assert "after enqueueing 2 rows" in stopped.err
-    assert project.enqueue(FIVE_ROWS, *stopped.err.split()[-2:]).status == 0
-    assert [arguments["order_id"] for arguments in project.arguments()] == [0, 1, 2, 3, 4]
+def test_file_whose_last_row_is_refused_by_the_store_enqueues_nothing(project: Project) -> None:
+    rows = "order_id,postcode\n" + "".join(f"{number},\n" for number in (*range(1_100), 0))
+    assert project.enqueue(rows, "--unique", "{order_id}", "--on-conflict", "raise").status == 4
+    assert project.arguments() == []
 
 
-def test_file_enqueue_that_fails_midway_reports_how_many_rows_were_already_enqueued(project: Project) -> None:
-    refused = project.enqueue(FIVE_ROWS + "0,\n", "--unique", "{order_id}", "--on-conflict", "raise")
-    assert refused.status == 4
-    assert "stopped before line 6, after enqueueing 4 rows" in refused.err
-    assert len(project.arguments()) == 4
+def test_file_with_too_many_rows_is_refused_with_the_limit(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(enqueue_file, "MAX_ROWS", 4)
+    assert "more than 4 rows" in project.enqueue(FIVE_ROWS).err
+    assert project.enqueue(FIVE_ROWS, "--start-line", "3").status == 0
+    assert [arguments["order_id"] for arguments in project.arguments()] == [1, 2, 3, 4]
 
 
-def test_file_enqueue_prints_progress_while_it_checks_and_writes_rows(
-    project: Project, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_file_enqueue_prints_progress_while_it_checks_rows(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(enqueue_file, "PROGRESS_INTERVAL_US", 0)
-    assert "checked 4 rows\nenqueued 2 of 5 rows\n" in project.enqueue(FIVE_ROWS).err
+    assert "checked 2 rows\nchecked 4 rows\n" in project.enqueue(FIVE_ROWS).err
 
 
 def test_csv_rows_from_stdin_can_be_enqueued_by_task_name_without_importing_the_app(
@@ -155,9 +152,24 @@ def test_ignore_flag_leaves_a_json_field_out_of_the_job_arguments(project: Proje
     assert project.arguments() == [{"order_id": 1, "postcode": None}]
 
 
-def test_single_column_csv_may_contain_a_value_equal_to_its_header(project: Project) -> None:
-    assert project.enqueue("postcode\nN1\npostcode\n", "order_id=1").status == 0
-    assert [arguments["postcode"] for arguments in project.arguments()] == ["N1", "postcode"]
+@pytest.mark.parametrize("debris", ["Postcode", "----------", "(1 row)", "(12 rows affected)"])
+def test_debris_in_a_single_column_becomes_no_job(project: Project, debris: str) -> None:
+    assert "line 3: this " in project.enqueue(f"postcode\nN1\n{debris}\n", "order_id=1").err
+    assert project.arguments() == []
+
+
+def test_typed_values_are_converted_like_cells(project: Project) -> None:
+    Path("billing.py").write_text(
+        "from datetime import date, datetime\nfrom relet import App\napp = App()\n@app.task\n"
+        "def bill(day: date, at: datetime, price: float, gift: bool, note: str, urgent, purge=True) -> None: ...\n"
+    )
+    cells = {"day": "20.01.2030", "at": "2030-01-20 09:30:00+00", "price": "19,9", "gift": "False", "note": "False"}
+    cells |= {"urgent": "FALSE", "purge": "no"}
+    words = [f"{name}={cell}" for name, cell in cells.items()]
+    assert project.cli("enqueue", "bill", *words, "-A", "billing", "--url", project.app.url).status == 0
+    assert project.enqueue(f"{';'.join(cells)}\n{';'.join(cells.values())}").status == 0
+    expected = {"day": "2030-01-20", "at": "2030-01-20T09:30:00Z", "price": 19.9, "gift": False, "note": "False"}
+    assert project.arguments() == [expected | {"urgent": False, "purge": False}] * 2
 
 
 def test_csv_number_is_rejected_if_its_comma_could_be_a_thousands_separator(project: Project) -> None:
@@ -191,7 +203,8 @@ def test_csv_reads_postgresql_booleans_and_warns_of_a_column_that_changes_type()
     text = "paid,postcode,price,code\nt,12345,1,1\nF,01234,1.5,a\nf,01235,null,b\n"
     rows = read_rows(text, Codec.for_function(task).signature, (), notes.append)
     assert [row.arguments["paid"] for row in rows] == [True, False, False]
-    (note,) = notes
+    null_note, note = notes
+    assert null_note == "read SQL's NULL as None in: price"
     assert "postcode is read as a number on line 2 and text on line 3" in note
 
 
@@ -211,6 +224,8 @@ def test_date_may_be_written_as_people_do() -> None:
         "25-JAN-2030",
         "January 25, 2030",
         "1/25/2030",
+        "2030-01-25 00:00:00",
+        "1/25/2030 0:00",
     ):
         assert read_date(cell).arguments == {"day": "2030-01-25", "label": cell}
     assert read_date("3.4.2030").arguments["day"] == "2030-04-03"
@@ -222,3 +237,20 @@ def test_ambiguous_or_impossible_date_is_refused() -> None:
         assert "ambiguous" in read_date(cell).problem
     for cell in ("30.02.2030", "01.25.2030", "25 Foo 2030", "13/13/2030"):
         assert "not a valid date" in read_date(cell).problem
+
+
+def read_column(name: str, *cells: str) -> list[Any]:
+    def ship(day: date | None = None, at: datetime | None = None) -> None: ...
+
+    rows = read_rows("\n".join((name, *cells)), Codec.for_function(ship, task="ship").signature, (), print)
+    return [row.problem or row.arguments[name] for row in rows]
+
+
+def test_other_rows_show_whether_the_day_comes_first() -> None:
+    assert read_column("day", "03/04/2030", "25/04/2030") == ["2030-04-03", "2030-04-25"]
+    assert read_column("day", "03/04/2030", "04/25/2030") == ["2030-03-04", "2030-04-25"]
+    assert "ambiguous" in read_column("day", "03/04/2030", "25/04/2030", "04/25/2030")[0]
+
+
+def test_time_without_a_zone_is_refused_with_its_right_spelling() -> None:
+    assert "Write 2030-01-20T09:30:00Z for UTC" in read_column("at", "2030-01-20 09:30")[0]

@@ -57,7 +57,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--wait", action="store_true", help="wait until the job finishes, and print its result")
     parser.add_argument("--timeout", metavar="DURATION", help="with --wait: exit with status 124 after this time")
     file = parser.add_argument_group("many jobs from a file")
-    file.add_argument("--file", metavar="FILE", help="one job for each row of this CSV or JSON Lines file; - is stdin")
+    file.add_argument("--file", metavar="FILE", help="one job for each row of this CSV or JSON file; - is stdin")
     file.add_argument(
         "--ignore", metavar="COLUMN", action="append", default=[], help="leave out this column; may be repeated"
     )
