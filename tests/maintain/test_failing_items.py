@@ -13,7 +13,6 @@ from relet.maintain.metrics import PublishCounts
 from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.node_health import RecordNodeHealth
 from relet.maintain.pending_check import PendingCheck
-from relet.maintain.sequences import ReportSequencesBehind
 from relet.maintain.standby import AcquireSeat
 from relet.work.loop_watch import ReportBlockedLoop
 from tests.maintain.rig import Rig
@@ -23,7 +22,6 @@ from tests.support.units import MINUTE
 WITHOUT_ITEMS = {
     PendingCheck: "It runs one statement that only reads.",
     ReportMissingKeys: "It only reads.",
-    ReportSequencesBehind: "It only reads.",
     SendAlerts: "It only reads. Its own thread sends, and records a failure with the channel.",
     RecordNodeHealth: "It writes only the time of one check.",
     PublishCounts: "It updates only the row of this worker's session.",

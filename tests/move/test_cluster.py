@@ -149,3 +149,21 @@ def test_failed_conversion_to_a_cluster_leaves_the_source_database_usable(cli: C
     with_jobs(source)
     assert cli("cluster", "init", "--from", str(backup), *free_addresses()).status == Exit.OK
     assert backup.read_bytes() == content
+    assert adoption_of_first_node() == [(0, 1)]
+
+
+def adoption_of_first_node() -> list[tuple[int, int]]:
+    """Return whether the new cluster is marked as a backup, and whether it holds the flows of a restore."""
+    with closing(connect(config.read(Path("cluster.toml").absolute()).folder(1).replica)) as replica:
+        return replica.execute("select count(backed_up_at), count(restored_at) from relet_origin")
+
+
+@pytest.mark.parametrize("is_backup", [True, False])
+def test_cluster_holds_flows_only_if_the_opened_file_is_a_backup(cli: Cli, new_store: NewStore, is_backup: bool):
+    source = with_jobs(new_store("sqlite"))
+    file = cli("backup", "backups", "--url", source, "--json").json["file"] if is_backup else "store0.db"
+    cli("jobs", "ls", "--url", f"sqlite:///{file}")
+
+    assert cli("cluster", "init", "--from", file, *free_addresses()).status == Exit.OK
+
+    assert adoption_of_first_node() == [(0, is_backup)]

@@ -106,8 +106,9 @@ def test_encrypted_copy_with_every_feature_ends_up_like_a_new_store(
 
     assert ran.json["contents"].keys() >= {"jobs", "schedules", "webhooks", "alert channels", "tokens"}
     # A new table is emptied by default. If a migration gives it rows, or it must be kept, this asks for a decision.
-    assert row_counts(url) == row_counts(new_store(engine))
-    assert row_counts(url).keys() <= {"schema_version", "counter", "origin"} == KEPT
+    assert row_counts(url) == row_counts(new_store(engine)) | {"audit": 1}
+    assert row_counts(url).keys() - {"audit"} <= {"schema_version", "counter", "origin"} == KEPT
+    assert run_sql(url, "select act, subject, outcome from relet.audit") == [("store.detach", "copy-staging", "done")]
     office.receiver.received.clear()
     with office.app(url) as app, app.worker():
         assert app.tasks["invite"].enqueue("someone@example.com").created
@@ -161,7 +162,7 @@ def test_worker_that_starts_during_the_prompt_stops_the_command(cli: Cli, url: s
 @pytest.mark.usefixtures("staging")
 def test_failure_of_the_last_statement_keeps_everything(cli: Cli, url: str):
     if url.startswith("sqlite"):
-        run_sql(url, "create trigger fail before update on relet.origin begin select raise(abort, 'full'); end")
+        run_sql(url, "create trigger fail before insert on relet.origin begin select raise(abort, 'full'); end")
     else:
         run_sql(url, "alter table relet.origin add check (name not in ('copy-staging'))")
     before = dump(url)
@@ -181,15 +182,14 @@ def test_backup_of_an_earlier_release_is_detached(cli: Cli, file: Path, tmp_path
         url = request.getfixturevalue("pg_url")
         with psycopg.connect(url, autocommit=True) as raw:
             raw.execute(read_dump(file)[1].encode())
-    if file.name < "0017":
+    if read_schema_state(url).pending:
         assert "Run relet migrate" in detach(cli, url).err
         cli("migrate", "--url", url)
 
     assert detach(cli, url).json["changed"]
 
-    cli("migrate", "--url", url)
     assert read_schema_state(url).usable
-    assert row_counts(url).keys() <= KEPT | {"done_last"}
+    assert row_counts(url).keys() <= KEPT | {"done_last", "audit"}
     assert not detach(cli, url).json["changed"]
 
 
@@ -372,11 +372,21 @@ def test_workers_and_web_refuse_a_copy_until_it_is_detached(folder: Folder, url:
         return folder.python("-m", "relet", *words, status=status)
 
     before = dump(url)
-    for command in (["worker", "--burst"], ["run", "--once"], ["web", "--port", "0"]):
+    for command in (
+        ["worker", "--burst"],
+        ["run", "--once"],
+        ["web", "--port", "0"],
+        ["enqueue", "mail"],
+        ["queues", "pause", "default"],
+        ["jobs", "cancel", "--task", "mail", "--yes"],
+        ["alerts", "test", "slack"],
+        ["adopt"],
+        ["move", url, "sqlite:///moved.db", "--yes"],
+    ):
         assert "relet detach ADDRESS" in relet(*command, status=Exit.USAGE)
-    assert dump(url) == before
-    for command in (["migrate"], ["jobs", "ls"], ["flows", "check"], ["enqueue", "mail"]):
+    for command in (["migrate"], ["jobs", "ls"], ["flows", "check"]):
         relet(*command)
+    assert dump(url) == before
 
     relet("detach", address_of(url), "--yes")
     relet("worker", "--burst")
@@ -384,6 +394,24 @@ def test_workers_and_web_refuse_a_copy_until_it_is_detached(folder: Folder, url:
     relet("enqueue", "mail")
     relet("worker", "--burst")
     assert (folder.path / "mailed").exists()
+
+
+@pytest.mark.slow
+def test_application_writes_only_to_its_detached_copy(folder: Folder, url: str):
+    connect = f"psycopg.connect({url!r})" if url.startswith("postgres") else f"sqlite3.connect({address_of(url)!r})"
+    begin = f"import psycopg, sqlite3; from tasks import mail; tx = {connect}; tx.execute('begin')"
+    programs = (
+        "from tasks import mail; mail.enqueue()",
+        f"{begin}\ntry: mail.options(tx=tx).enqueue()\nfinally: tx.commit()",
+    )
+    for program in programs:
+        assert "relet detach ADDRESS" in folder.python("-c", program, status=1)
+    assert count_jobs(url) == 1
+
+    folder.python("-m", "relet", "detach", address_of(url), "--yes")
+    for program in programs:
+        folder.python("-c", program)
+    assert count_jobs(url) == 2
 
 
 @pytest.mark.slow

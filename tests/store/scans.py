@@ -88,6 +88,8 @@ DELIBERATE_SCANS = {
         "stuck_event_wait": "step",
         "stuck_explained_pause": "gate waiting",
         "stuck_failed_undo": "dead flow",
+        "stuck_lost_event": "step",
+        "restored_waits": "step",
         "stuck_held_flow": "dead flow",
         "stuck_paused_customer": "scheduled",
         "stuck_paused_limit": "gate waiting",

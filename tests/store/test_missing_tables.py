@@ -24,6 +24,7 @@ from relet.store.open import open_store
 from relet.store.schema import bring_up_to_date
 from tests.cli.conftest import Cli, cli  # noqa: F401  fixture
 from tests.docs.pages import ROOT, blocks_of
+from tests.support.commands import run_command
 from tests.support.postgres import find_binaries
 from tests.support.shared_database import SharedDatabase, database  # noqa: F401  fixture
 from tests.support.waiting import until
@@ -232,6 +233,7 @@ def test_following_the_recovery_guide_restores_jobs_from_a_backup_and_keeps_newe
     database.execute("insert into relet_notes values (1)")
     database.drop(*database.store_tables() - {"notes"})
     follow_the_guide(database, tmp_path, tmp_path / "backup")
+    assert run_command("adopt", "--url", database.url) == 0
     with App(database.url) as app:
         charge = declare_charge(app)
         with app.worker():

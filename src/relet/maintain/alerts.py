@@ -50,7 +50,11 @@ class SendAlerts:
 
     def run(self, store: Store) -> int | None:
         is_sending = self._thread is not None and self._thread.is_alive()
-        if not is_sending and any(channel.is_due for channel in store.alert_channels()):
+        if (
+            not is_sending
+            and any(channel.is_due for channel in store.alert_channels())
+            and not store.insights.is_copy()
+        ):
             self._thread = Thread(target=self._send, name="relet-alerts", daemon=True)
             self._thread.start()
         return None

@@ -34,6 +34,7 @@ from relet.web.remote import operations
 from relet.web.remote.cursor import WorkCall
 from relet.web.remote.protocol import TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
 from relet.web.remote.server import RemoteCall, RemoteServer
+from relet.web.remote.sessions import refuse_copy
 from relet.web.remote.turn import POLL_INTERVAL_US, RemoteTurn
 from relet.web.request_pool import RequestPool
 
@@ -105,6 +106,8 @@ class RemoteWorkerRoutes:
         def with_store(store: Store) -> T:
             call = RemoteCall(self._pool.app, store, visitor, b"", server=self._server)
             check_worker_access(call)
+            if self._maintenance is None:  # A copy also has the sessions of its original's workers.
+                refuse_copy(call)
             # A worker needs decrypted job data, even if the `decrypt_role` setting hides it from users.
             if store.encryption is not None:
                 store.encryption.concealing = False

@@ -84,19 +84,39 @@ def test_url_passwords_are_not_passed_as_pg_dump_arguments(
     assert "hunter" not in (tmp_path / "words").read_text()
 
 
-def test_keep_option_deletes_only_the_oldest_backups_and_leaves_other_files_alone(
-    cli: Cli, shop: SampleStore, tmp_path: Path
-) -> None:
-    copies = tmp_path / "copies"
-    copies.mkdir()
-    for name in ("relet-20250101T000000Z.db", "relet-20250102T000000Z.db", "relet-of-mine.db"):
-        (copies / name).touch()
-    written = cli("backup", str(copies), "--keep", "2", "--url", shop.url, "--json").json
-    assert {path.name for path in copies.iterdir()} == {
-        "relet-20250102T000000Z.db",
+def name_ending(cli: Cli, url: str) -> str:
+    """Return what follows the time in the names of this store's backups."""
+    return cli("backup", "sample", "--url", url, "--json").json["file"].partition("Z")[2]
+
+
+def test_keep_option_deletes_only_the_oldest_backups_of_its_own_store(cli: Cli, shop: SampleStore) -> None:
+    copy = cli("backup", "elsewhere", "--url", shop.url, "--json").json["file"]
+    cli("migrate", "--url", "sqlite:///blog.db")
+    own, *others = (name_ending(cli, url) for url in (shop.url, "sqlite:///blog.db", f"sqlite:///{copy}"))
+    kept = {
+        f"relet-20250102T000000Z{own}",
         "relet-of-mine.db",
-        Path(written["file"]).name,
+        *(f"relet-20240101T000000Z{ending}" for ending in (".db", *others)),
     }
+    Path("copies").mkdir()
+    for name in (*kept, f"relet-20250101T000000Z{own}"):
+        Path("copies", name).touch()
+
+    written = cli("backup", "copies", "--keep", "2", "--url", shop.url, "--json").json
+
+    assert {path.name for path in Path("copies").iterdir()} == kept | {Path(written["file"]).name}
+
+
+def test_backup_is_private_while_it_is_written(cli: Cli, migrated_pg_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    dump = Path("bin/pg_dump").absolute()
+    dump.parent.mkdir()
+    dump.write_text(f'#!/bin/sh\n{find_binaries()}/pg_dump "$@" && ls -l copies/*.part > listing\n')
+    dump.chmod(0o755)
+    monkeypatch.setenv("PATH", str(dump.parent), prepend=os.pathsep)
+
+    assert cli("backup", "copies", "--url", migrated_pg_url).status == 0
+
+    assert Path("listing").read_text().startswith("-rw-------")
 
 
 def test_unwritable_folder_is_named_in_error(cli: Cli, shop: SampleStore, tmp_path: Path) -> None:
@@ -125,13 +145,14 @@ def test_periodic_backup_is_due_one_interval_after_the_newest_backup_file(
         if seconds > 0 or len(waits) > 2:
             raise KeyboardInterrupt
 
+    ending = name_ending(cli, shop.url)
     for n, age in enumerate(ages_in_days, 1):
-        file = Path(f"relet-2025010{n}T000000Z.db")
+        file = Path(f"relet-2025010{n}T000000Z{ending}")
         file.touch()
         os.utime(file, (0, file.stat().st_mtime - age * day_s))
     monkeypatch.setattr("relet.runtime.clock.time", SimpleNamespace(**vars(time) | {"sleep": interrupt_long_sleep}))
     cli("backup", ".", "--every", "7d", "--url", shop.url)
-    assert (waits, len(list(Path().glob("relet-*Z.db")))) == (waits_in_days, len(ages_in_days) + written)
+    assert (waits, len(list(Path().glob("relet-*.db")))) == (waits_in_days, len(ages_in_days) + written)
 
 
 @pytest.mark.parametrize("flag", ["--every=often", "--every=-1h", "--keep=-1"])

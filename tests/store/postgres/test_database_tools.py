@@ -14,7 +14,7 @@ from relet.job.job import Options
 from relet.operations.doctor.examine import check_store
 from relet.records.status import Finding
 from relet.store.postgres.open import migrate_postgres, open_postgres
-from relet.store.postgres.store import SEQUENCE_SAMPLE, PostgresStore
+from relet.store.postgres.store import PostgresStore
 from tests.docs.pages import ROOT
 from tests.store.helpers import Worker, put, put_new
 from tests.store.postgres.conftest import Raw
@@ -53,9 +53,8 @@ def findings(url: str, check: str) -> list[Finding]:
         return [finding for finding in check_store(store, app.settings, app.clock) if finding.check == check]
 
 
-def names_behind(store: PostgresStore) -> list[str]:
-    behind = store.insights.sequences_behind()
-    return behind.names if behind else []
+def names_behind(raw: Raw) -> list[object]:
+    return [name for (name,) in raw.execute("select name from relet.sequences_behind(100)")]
 
 
 def test_every_table_has_a_primary_key(raw: Raw):
@@ -120,12 +119,17 @@ def test_check_covers_every_sequence(raw: Raw):
     assert set(re.findall(r"'relet\.(\w+_seq)'", str(source))) == {name for (name,) in sequences}
 
 
+def become_copy(raw: Raw, schema: str = "relet") -> None:
+    raw.execute(f"update {schema}.origin set marker_id = 1".encode())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", ["relet", "shop_jobs"])
-def test_doctor_prints_the_statement_that_repairs_all_sequences(pg_url: str, schema: str):
+def test_opening_a_copy_advances_all_sequences(pg_url: str, schema: str):
     url = f"{pg_url}?schema={schema}"
     migrate_postgres(url)
     names = ["event_seq", "order_seq", "ready_seq", "inbox_id_seq"]
+    behind = f"select split_part(name, '.', 2) from {schema}.sequences_behind()".encode()
     with App(url) as app, psycopg.connect(pg_url, autocommit=True) as raw:
 
         @app.task(name="post")
@@ -136,26 +140,18 @@ def test_doctor_prints_the_statement_that_repairs_all_sequences(pg_url: str, sch
         for _ in range(3):
             post.options(order="account").enqueue()
         raw.execute(f"insert into {schema}.inbox (task) values ('post')".encode())
-        assert findings(url, "sequences") == []
         for name in names:
             raw.execute(f"alter sequence {schema}.{name} restart".encode())
+        become_copy(raw, schema)
+        assert [name for (name,) in raw.execute(behind)] == names
 
-        (finding,) = findings(url, "sequences")
-        assert finding.level == "bad"
-        assert re.findall(r"\w+_seq", finding.found) == names
+        app.open_store().close()
 
-        raw.execute(finding.next.partition(": ")[2].encode())
-        assert findings(url, "sequences") == []
+        assert raw.execute(behind).fetchall() == []
 
 
 @pytest.mark.slow
-def test_worker_logs_a_sequence_that_only_a_waiting_flow_is_ahead_of(url: str, raw: Raw):
-    logged: list[str] = []
-
-    def emit(event: str, /, **fields: object) -> None:
-        if event == "store.sequences_behind":
-            logged.append(str(fields["repair"]))
-
+def test_adoption_advances_a_sequence_that_only_a_waiting_flow_is_ahead_of(url: str, raw: Raw, store: PostgresStore):
     with App(url) as app:
 
         @app.task(name="expense")
@@ -164,16 +160,27 @@ def test_worker_logs_a_sequence_that_only_a_waiting_flow_is_ahead_of(url: str, r
 
         raw.execute("select setval('relet.event_seq', 5000)")
         job = expense.enqueue()
-        with app.worker(emit=emit):
+        with app.worker():
             until(lambda: job.state == "scheduled")
-        assert not logged
         raw.execute("alter sequence relet.event_seq restart")
-        app.enqueue_many([expense.options(delay="1d").call() for _ in range(SEQUENCE_SAMPLE + 1)])
 
-        with app.worker(emit=emit):
-            raw.execute(until(lambda: logged)[0].encode())
+        store.adopt(nothing_lost=True)
+
+        with app.worker():
             app.emit("approved")
             assert job.result("45s") is True
+
+
+@pytest.mark.slow
+def test_migration_advances_the_sequences_of_a_store_that_was_moved_before(pg_url: str):
+    migrate_to(pg_url, 60)
+    with psycopg.connect(pg_url, autocommit=True) as raw:
+        raw.execute("insert into relet.inbox (task) values ('post'); alter sequence relet.inbox_id_seq restart")
+        assert names_behind(raw)
+
+        migrate_postgres(pg_url)
+
+        assert not names_behind(raw)
 
 
 def test_fair_positions_and_a_sequence_that_was_restarted_high_enough_are_not_reported(store: PostgresStore, raw: Raw):
@@ -183,21 +190,27 @@ def test_fair_positions_and_a_sequence_that_was_restarted_high_enough_are_not_re
     assert raw.execute("select max(seq) > 100 from relet.ready").fetchone() == (True,)
 
     raw.execute("alter sequence relet.ready_seq restart with 2")
-    assert names_behind(store) == []
+    assert names_behind(raw) == []
 
     raw.execute("alter sequence relet.ready_seq restart with 1")
-    assert names_behind(store) == ["relet.ready_seq"]
+    assert names_behind(raw) == ["relet.ready_seq"]
 
 
 @pytest.mark.slow
-def test_checks_skip_what_the_role_may_not_read(url: str, store: PostgresStore, raw: Raw, create_role: CreateRole):
-    role = create_role("grant usage on schema relet to {role}; grant select on all tables in schema relet to {role}")
+def test_reader_opens_a_copy_but_only_a_writer_advances_its_sequences(
+    url: str, store: PostgresStore, raw: Raw, create_role: CreateRole
+):
+    grants = "grant usage on schema relet to {role}; grant select on all sequences in schema relet to {role}"
+    role = create_role(grants + "; grant select on all tables in schema relet to {role}")
     put_new(store)
-    raw.execute("alter sequence relet.ready_seq restart; revoke select on pg_replication_slots from public")
-    assert findings(url_for(url, role), "sequences") == []
+    raw.execute("alter sequence relet.ready_seq restart")
+    become_copy(raw)
+    assert [finding.level for finding in findings(url_for(url, role), "copy")] == ["bad"]
+    assert names_behind(raw)
 
-    raw.execute(f"grant select on relet.ready_seq to {role}".encode())
-    assert findings(url_for(url, role), "sequences")
+    raw.execute(f"grant insert on relet.job to {role}".encode())
+    open_postgres(url_for(url, role)).close()
+    assert not names_behind(raw)
 
 
 @pytest.mark.slow
@@ -212,10 +225,10 @@ def test_check_of_sequences_reads_a_bounded_number_of_rows(url: str, store: Post
 
         app.enqueue_many([call for _ in range(2000) for call in (post.call(), post.options(order="account").call())])
     with vars(store)["_db"].read() as tx:
-        tx.all("engine_sequences_behind", limit=SEQUENCE_SAMPLE)
+        tx.connection.execute("select * from relet.sequences_behind(100)")
         ((read,),) = tx.connection.execute(rows_read)
 
-    assert SEQUENCE_SAMPLE <= read <= 10 * SEQUENCE_SAMPLE
+    assert 100 <= read <= 1000
 
 
 def test_doctor_says_how_to_restore_if_dbbackup_is_installed(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

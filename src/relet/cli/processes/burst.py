@@ -17,6 +17,7 @@ from relet.records.formatting import clock, plural
 from relet.records.workers import BurstSummary
 from relet.rules.monitoring.run_stats import RunResult
 from relet.runtime.clock import MS, SECOND
+from relet.store.db.copies import COPY_ADVICE, IS_COPY
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -33,7 +34,9 @@ def report_burst(app: App, burst: Burst, workers: Sequence[Worker], took_us: int
 
 
 def check_store_answered(burst: Burst) -> None:
-    """Raise CommandError if `relet worker --burst` stopped early because the database kept failing."""
+    """Raise CommandError if `relet worker --burst` stopped early because the store kept failing or is a copy."""
+    if burst.store_is_copy:
+        raise CommandError(Exit.REFUSED, IS_COPY, f"Next: {COPY_ADVICE}")
     if burst.store_failed:
         raise CommandError(
             Exit.UNREACHABLE,

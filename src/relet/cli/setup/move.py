@@ -13,7 +13,9 @@ from relet.cli.parser import Parser, add_confirmation_flags, add_output_flags
 from relet.errors import Refused, StoreError
 from relet.records.formatting import plural
 from relet.runtime.clock import SECOND, SystemClock
+from relet.settings import Settings
 from relet.settings.kinds import without_driver
+from relet.store.db.copies import require_detached
 from relet.store.move.copier import Progress
 from relet.store.move.protocol import Move, Plan, open_move
 from relet.store.open import is_cluster
@@ -48,6 +50,7 @@ def configure(parser: Parser) -> None:
 def run(args: Namespace, out: Output) -> None:
     with open_move(without_driver(args.source), without_driver(args.target)) as move:
         facts: dict[str, object] = {"source": move.source.url, "target": move.target.url, "dry_run": args.dry_run}
+        _refuse_other_store(move)
         if args.rollback:
             _roll_back(move, args, out)
             out.record(facts, list)
@@ -66,6 +69,15 @@ def run(args: Namespace, out: Output) -> None:
         out.info(f"the store has moved to {move.target.url}")
         if is_cluster(args.source):
             out.info("next: stop the old nodes, and remove their cluster.toml, which overrides the URL in relet.toml")
+
+
+def _refuse_other_store(move: Move) -> None:
+    """Raise SettingsError if the setting `copy_name` names another store than the one that would be moved."""
+    if copy_name := Settings.load().copy_name:
+        move.source.load()
+        if move.source.version:
+            with move.source.read() as tx:
+                require_detached(copy_name, tx.origins())
 
 
 def _confirm(move: Move, plan: Plan, args: Namespace, out: Output) -> bool:

@@ -51,8 +51,16 @@ def running_services(
     `call_handlers` runs the code that calls the application's handlers.
     """
 
+    is_original = False
+
+    def may_act() -> bool:
+        """Return False while the store is a copy, which must neither call handlers nor send periodic tasks."""
+        nonlocal is_original
+        is_original = is_original or not bridge.read(lambda store: store.insights.is_copy())
+        return is_original
+
     def report() -> float:
-        if not report_next_ending(bridge, hostname, call_handlers):
+        if not may_act() or not report_next_ending(bridge, hostname, call_handlers):
             return POLL_SECONDS
         close_thread_connections()
         return 0
@@ -78,7 +86,9 @@ def running_services(
         stack.enter_context(repeating("deleting expired results", prune))
         if entries is not None and (entries or own_scheduler(bridge.celery)):
             beat = HostedBeat(bridge, entries)
-            stack.enter_context(repeating("Celery's scheduler", beat.tick, beat.close))
+            stack.enter_context(
+                repeating("Celery's scheduler", lambda: beat.tick() if may_act() else POLL_SECONDS, beat.close)
+            )
         yield
 
 

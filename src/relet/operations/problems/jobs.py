@@ -34,7 +34,7 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
 
     - The job that undoes its steps has failed.
     - It has failed permanently, and its undo has not been started.
-    - Its wait has run out, but stays open because the event came before the flow was enqueued.
+    - Its wait has run out, but stays open because the event came before the flow was enqueued, or may be lost.
     - It has waited for an event for over a week, without a timeout.
     """
     stuck = snapshot.facts.stuck
@@ -53,6 +53,10 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
         what = f"{_count(group, 'flow')} of {group.name} kept waiting, because the event came before the enqueue"
         problem = _stuck(Kind.FLOW_HELD, "warning", group, what, "emit it again, or skip the wait: relet why {id}")
         yield replace(problem, subject=f"{group.name} (early event)")
+    for group in stuck[StuckReason.LOST_EVENT]:
+        what = f"{_count(group, 'flow')} of {group.name} kept waiting, because a restore may have lost the event"
+        problem = _stuck(Kind.FLOW_HELD, "warning", group, what, "emit it again, or skip the wait: relet why {id}")
+        yield replace(problem, subject=f"{group.name} (restore)")
     for group in stuck[StuckReason.EVENT_WAIT]:
         what = (
             f"no event has come for {_count(group, 'flow')} of {group.name} in over a week of waiting without a timeout"

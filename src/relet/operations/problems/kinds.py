@@ -19,9 +19,9 @@ class Kind(StrEnum):
     The values appear in JSON, in metrics and in the keys of alerts, so they must not be renamed.
     """
 
+    STORE_IS_COPY = auto()
     NODE_UNAVAILABLE = auto()
     CLUSTER_DEGRADED = auto()
-    SEQUENCES_BEHIND = auto()
     NO_WORKER = auto()
     RESULTS_REFUSED = auto()
     UNDO_FAILED = auto()

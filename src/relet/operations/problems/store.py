@@ -20,6 +20,7 @@ from relet.operations.problems.snapshot import Snapshot
 from relet.records.cluster import ClusterHealth, is_degraded
 from relet.records.formatting import plural
 from relet.runtime.clock import MINUTE, SECOND
+from relet.store.db.copies import COPY_ADVICE, IS_COPY
 from relet.store.external_tx.outbox import peek
 from relet.store.move.leftovers import abandoned_stores, move_started_at
 from relet.store.node_status import has_several_nodes, query_nodes
@@ -54,16 +55,11 @@ def node_problems(snapshot: Snapshot) -> Problems:
         yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, healthy_at, "/nodes")
 
 
-def sequences_behind(snapshot: Snapshot) -> Problems:
-    """Report the sequences that were not copied with their tables, as logical replication leaves them."""
-    if behind := snapshot.store.insights.sequences_behind():
-        what = (
-            "sequences are behind the stored rows, so flows can miss events, jobs can lose their order, "
-            f"and writes can fail: {', '.join(behind.names)}"
-        )
-        advice = f"run this as the owner: {behind.repair}"
-        since_at = min(behind.written_at or snapshot.facts.store_created_at, snapshot.now)
-        yield Problem(Kind.SEQUENCES_BEHIND, "", "critical", what, advice, since_at, "/health")
+def unadopted_copy(snapshot: Snapshot) -> Problems:
+    """Report that the store waits for someone to say whether it replaces its original."""
+    if snapshot.store.insights.is_copy():
+        since_at = min(snapshot.facts.worker_seen_at or snapshot.facts.store_created_at, snapshot.now)
+        yield Problem(Kind.STORE_IS_COPY, "", "critical", IS_COPY, COPY_ADVICE, since_at, "/health")
 
 
 def blocked_vacuum(snapshot: Snapshot) -> Problems:

@@ -21,6 +21,8 @@ def waiting_for(row: StepRow) -> str:
             return f"sleeps until {due}"
         case StepKind.WAIT if row.early_event == EarlyEvent.HOLDING:
             return "is kept waiting, because the event came before the enqueue"
+        case StepKind.WAIT if row.early_event == EarlyEvent.MAYBE_LOST:
+            return "is kept waiting, because a restore may have lost the event"
         case StepKind.WAIT:
             return f"waits for the event{f' until {due}' if due else ', without a timeout'}"
         case StepKind.RUN:
@@ -53,6 +55,8 @@ def _explain_wait(job_id: UUID, row: StepRow) -> str:
         return f"{subject} {waiting_for(row)}{in_parentheses(row.error)}. See its steps: relet flows watch {job_id}"
     if row.early_event == EarlyEvent.HOLDING:
         return explain_early_event(row)
+    if row.early_event == EarlyEvent.MAYBE_LOST:
+        return explain_lost_event(row)
     until = "without a timeout" if row.due_at is None else f"until {format_time(row.due_at)}"
     refused = f" It rejected a value{in_parentheses(row.error)}." if row.error else ""
     return f"It waits for the event {row.event!r} {until}.{refused} Emit it: {_emit_command(row)}"
@@ -64,6 +68,15 @@ def explain_early_event(row: StepRow) -> str:
         f"The wait for the event {row.event!r} has run out, but stays open, because such an event came before the flow "
         f"was enqueued. Was it meant for this flow? Emit it again: {_emit_command(row)}. If the flow wants only later "
         f"events, let the wait time out: relet flows skip {id_text(row.job_id)} {quote(row.label)}"
+    )
+
+
+def explain_lost_event(row: StepRow) -> str:
+    """Say why a wait stays open after a restore, and how to end it."""
+    return (
+        f"The wait for the event {row.event!r} has run out, but stays open, because the store was restored and the "
+        f"flow has steps to undo. If the event came after the backup, emit it again: {_emit_command(row)}. Otherwise, "
+        f"let the wait time out: relet flows skip {id_text(row.job_id)} {quote(row.label)}"
     )
 
 

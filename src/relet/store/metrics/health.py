@@ -32,6 +32,7 @@ from relet.rules.monitoring.run_stats import RunCounters
 from relet.rules.monitoring.uptime import NO_WORKER
 from relet.runtime.clock import DAY, HOUR
 from relet.store.db.contention import StoreMethods
+from relet.store.db.copies import IS_COPY, is_copy
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.limits.queues import all_queues
 from relet.store.metrics.outages import (
@@ -133,6 +134,7 @@ class HealthReading(StoreMethods):
             recent = read_health_tallies(tx, now, rules.window_us)
             ever = by_queue(read_totals(tx, None))
             counts = {row.name: (row.ready, row.running) for row in all_queues(tx, cap)}
+            copy = HealthRow(HealthState(False, True, IS_COPY), None) if is_copy(tx) else None
 
         def of_queue(name: str) -> QueueHealthRow:
             health = rows.get(f"{QUEUE}{name}", _NEVER_UNHEALTHY)
@@ -152,8 +154,8 @@ class HealthReading(StoreMethods):
         }
         workers = tuple(_worker_health(row, rows, locks.get(row.id)) for row in sessions if row.live)
         unheard = sum(row.ended_at is None for row in sessions)
-        lock = next(iter(locks.values()), None)
-        return HealthReport(now, looked_at, rows.get(ALL, _NEVER_UNHEALTHY), queues, workers, unheard, lock)
+        obstacle = copy or next(iter(locks.values()), None)
+        return HealthReport(now, looked_at, rows.get(ALL, _NEVER_UNHEALTHY), queues, workers, unheard, obstacle)
 
 
 def _worker_health(row: SessionRow, rows: Mapping[str, HealthRow], lock: HealthRow | None) -> WorkerHealthRow:

@@ -45,12 +45,13 @@ def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
     """Set up the first node of a new cluster with the data from `file`. The `with` block must write `cluster.toml`.
 
     If `file` is a live store, the cluster replaces it: the file refuses all further work, unless the setup fails. If
-    `file` is a backup or another node's database, it stays unchanged and can be restored again.
+    `file` is a backup or another node's database, it stays unchanged and can be restored again. The cluster
+    adopts it, as `relet adopt` does.
 
     The call can be repeated after a crash. Raises Refused, UsageError or StoreError.
     """
     if file is None or not is_working_store(file):
-        yield members.create_first_node(cluster, file)
+        yield members.create_first_node(cluster, file, _adopt if file else None)
         return
     with closing(SqliteDatabase(file)) as source:
         source.load()
@@ -86,3 +87,13 @@ def _remove_fence(file: Path) -> None:
     with closing(SqliteDatabase(file)) as copy:
         copy.load()
         copy.advance(None)
+        with copy.read() as tx:
+            is_copy = tx.is_copy()
+    if is_copy:  # A backup looks like a store in use once a command has opened it.
+        _adopt(file)
+
+
+def _adopt(file: Path) -> None:
+    with closing(SqliteDatabase(file)) as copy:
+        copy.migrate()
+        copy.write(lambda tx: tx.adopt())

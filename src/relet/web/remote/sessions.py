@@ -31,6 +31,7 @@ from relet.records.workers import NO_PID
 from relet.rules.limits.limits import ROUTINES
 from relet.runtime.clock import HOUR, SECOND
 from relet.runtime.version import __version__
+from relet.store.db.copies import COPY_ADVICE, IS_COPY
 from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 from relet.store.port.values import DeclareResult, SessionInfo
@@ -66,12 +67,18 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
         retention=given_retention(app.settings),
     )
     lease_us = app.settings.lease_us if request.lease is None else round(request.lease * SECOND)
-    app._require_detached(call.store)
+    refuse_copy(call)
     report_declared_schedules(declare_as_server(call.store, app), server.emit)
     server.record_fingerprints(call.store)
     call.store.open_session(info, lease_us)
     server.emit("worker.started", worker=name)
     return OpenedSession(UUID(bytes=info.id), lease_us / SECOND, lease_us // 3 / SECOND)
+
+
+def refuse_copy(call: RemoteCall) -> None:
+    """Raise StoreUnavailable while the store is a copy. That error makes a remote worker try again."""
+    if not call.server.app._admits_worker(call.store):
+        raise StoreUnavailable(f"No worker may run, because {IS_COPY}. Next: {COPY_ADVICE}")
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
