@@ -1,7 +1,4 @@
-"""Follow the printed steps of the guide to backups with a Django shop: a restore, and a copy for staging.
-
-Each rehearsal has a control, which leaves the guide's precautions out.
-"""
+"""Follow the printed steps of the guide to backups with a Django shop: a restore, and a copy for staging."""
 
 import json
 import os
@@ -10,22 +7,24 @@ import shlex
 import shutil
 import subprocess
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
-from relet import App, Cancel, Flow
-from relet.testing import relet_test
 from tests.contrib.programs import TIMEOUT_S, Folder
 from tests.docs.pages import ROOT
 from tests.move.office import run_sql
 from tests.support.postgres import find_binaries
 from tests.support.receiver import Receiver
 from tests.support.units import DAY
+from tests.support.waiting import until
 
 GUIDE = (ROOT / "docs/how-to/backups.md").read_text()
-CONFIRMED = ("jobs snooze", "jobs cancel", "detach")
+CONFIRMED = ("jobs cancel", "detach", "adopt --nothing-lost")
+BACKUP = "/backup/relet-20260301T020000Z-5f0c2a91"
 
 
 def commands_under(heading: str) -> list[list[str]]:
@@ -83,16 +82,11 @@ class Shop:
         self.type(*commands_under("Back up"), {"/backup": "backup"})
         return next(self.path.glob("backup/relet-*"))
 
-    def restore(self, backup: Path) -> None:
-        if backup.suffix == ".db":
-            shutil.copy(backup, self.path / "jobs.db")
-            for name in re.findall("`(jobs.db-.+?)`", GUIDE):
-                (self.path / name).unlink(missing_ok=True)
-        elif backup.name == "shop.dump":
-            for commands in commands_under("Your whole PostgreSQL database"):
-                self.type(commands, {"shop.dump": str(backup)})
-        else:
-            self.type(*commands_under("PostgreSQL"), {"/backup/relet-20260301T020000Z.dump": str(backup)})
+    def restore(self, backup: Path, *, adopts: bool = True) -> None:
+        sections = {".db": "SQLite", ".dump": "PostgreSQL"}
+        section = "Your whole PostgreSQL database" if backup.name == "shop.dump" else sections[backup.suffix]
+        commands = [each for block in commands_under(section) for each in block if adopts or each != "relet adopt"]
+        self.type(commands, dict.fromkeys(("shop.dump", BACKUP + backup.suffix), str(backup)))
 
 
 @pytest.fixture
@@ -113,43 +107,52 @@ def production(engine: str, receiver: Receiver, tmp_path: Path, request: pytest.
 
 # ── A restore ──
 
-SHIPPED = 1042
-"""The guide's example. The operator knows that this order was shipped after the backup."""
-OVERLOOKED = 2
-"""This order was shipped too, which the operator learns only in the review."""
-NOT_BEGUN = 3
-"""The same, but its flow had not begun at the time of the backup."""
-APPROVED = 4
-"""This order was approved after the backup, and has not been shipped."""
-ABANDONED = 5
+SHIPPED = range(1, 21)
+"""These orders are shipped after the backup, which is taken while workers charge them."""
+APPROVED = 1042
+"""The guide's example. This order was approved after the backup, and has not been shipped."""
+ABANDONED = 99
 """This order is never approved, and needs its refund."""
+WORKER = ("-m", "django", "relet", "worker", "--lease", "5s", "--slots", "2")
 
 
-def lose_two_days(shop: Shop, *, is_whole: bool) -> None:
-    shop.python(f"for order in {SHIPPED, OVERLOOKED, APPROVED, ABANDONED}: checkout.enqueue(order)")
-    shop.work()
-    shop.python(f"checkout.enqueue({NOT_BEGUN}); app.schedules.upsert('report', newsletter.call(), cron='0 3 29 2 *')")
-    backup = shop.back_up(is_whole=is_whole)
-    shop.python(f"for order in {SHIPPED, OVERLOOKED, NOT_BEGUN}: app.emit(f'approved:{{order}}')")
-    shop.work()
+@contextmanager
+def two_workers(shop: Shop) -> Iterator[None]:
+    with shop.folder.running(*WORKER), shop.folder.running(*WORKER):
+        yield
+
+
+def held_flows(shop: Shop) -> dict[int, str]:
+    """Return the id of each order's flow whose wait a restore keeps open."""
+    held = "select j.id, j.args from relet.step s join relet.job j on j.id = s.job_id where s.early_event = 3"
+    return {json.loads(args)["order"]: str(UUID(bytes=job_id)) for job_id, args in run_sql(shop.url, held)}
+
+
+def back_up_under_load(shop: Shop, *, is_whole: bool) -> Path:
+    """Return a backup in which some flows wait, some have not begun, and a worker is alive. Then ship the orders."""
+    with two_workers(shop):
+        shop.python(f"for order in {APPROVED, ABANDONED, *SHIPPED[:10]}: checkout.enqueue(order)")
+        until(lambda: shop.orders("charged"))
+        shop.python(f"for order in {SHIPPED[10:]}: checkout.options(delay=order - 10).enqueue(order)")
+        backup = shop.back_up(is_whole=is_whole)
+        shop.python(f"for order in {SHIPPED}: app.emit(f'approved:{{order}}')")
+        until(lambda: shop.orders("shipped") == Counter(SHIPPED), 60, 0.2)
     shop.python(f"app.emit('approved:{APPROVED}')")
-    assert shop.orders("shipped") == Counter([SHIPPED, OVERLOOKED, NOT_BEGUN])
-    shop.restore(backup)
+    return backup
+
+
+def run_until_all_have_timed_out(shop: Shop, is_done: Callable[[], object]) -> None:
+    with two_workers(shop):
+        until(
+            lambda: len(run_sql(shop.url, "select 1 from relet.step where kind = 'wait'")) == len(SHIPPED) + 2, 60, 0.2
+        )
     shop.let_days_pass(2)
-
-
-def review(shop: Shop, inspect: list[str], decide: list[str]) -> set[int]:
-    """Cancel or release each held undo job, and return the orders that were held."""
-    held = set()
-    for undo_id in re.findall(r"(?m)^[0-9a-f-]{36}", shop.type(inspect[:1])):
-        (flow_id,) = re.findall(r"([0-9a-f-]{36}) .* shop.checkout$", shop.type(inspect[1:], {"ID": undo_id}), re.M)
-        order = json.loads(shop.relet("jobs", "show", flow_id, "--json", "--quiet"))["job"]["args"]["order"]
-        held.add(order)
-        shop.type(decide[:1] if order in shop.orders("shipped") else decide[1:], {"ID": undo_id})
-    return held
+    with two_workers(shop):
+        until(is_done, 60, 0.2)
 
 
 @pytest.mark.system
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize(
     ("engine", "is_whole"),
     [pytest.param("sqlite", True, marks=pytest.mark.smoke), ("postgres", False), ("postgres", True)],
@@ -157,69 +160,41 @@ def review(shop: Shop, inspect: list[str], decide: list[str]) -> set[int]:
 )
 def test_restore_by_the_guide_refunds_no_shipped_order(production: Shop, is_whole: bool):
     shop = production
-    (hold,) = commands_under("Back up, restore and copy")
-    prepare, drop_missed_runs, inspect, decide = commands_under("Review the restored work")
-    lose_two_days(shop, is_whole=is_whole)
+    (status, why), (emit, skip, cancel), _ = commands_under("After a restore")
+    backup = back_up_under_load(shop, is_whole=is_whole)
 
-    shop.type(hold + prepare + drop_missed_runs)
-    shop.python(f"app.emit('approved:{APPROVED}')")
-    shop.work()
-    shop.type(hold)
-    shop.let_days_pass(3)
-    shop.work()
+    shop.restore(backup)
+    run_until_all_have_timed_out(shop, lambda: len(held_flows(shop)) == len(SHIPPED) + 2)
+
     assert not shop.orders("refunded")
-    assert review(shop, inspect, decide) == {OVERLOOKED, NOT_BEGUN, ABANDONED}
+    held = held_flows(shop)
+    assert "22 flows of shop.checkout kept waiting" in shop.type([status])
+    assert "relet flows skip" in shop.type([why], {"ID": held[ABANDONED]})
+    shop.type([emit])
+    shop.type([skip], {"ID": held[ABANDONED], "approved:1042": f"approved:{ABANDONED}"})
+    shop.type([cancel.replace("ID", " ".join(held[order] for order in SHIPPED))])
     shop.let_days_pass(31)
     shop.work()
 
     assert shop.orders("refunded") == Counter([ABANDONED])
-    assert shop.orders("shipped") == Counter([SHIPPED, OVERLOOKED, NOT_BEGUN, APPROVED])
-    assert run_sql(shop.url, "select count(*), count(distinct number) from payment") == [(5, 5)]
-    # The atomic step of this order ran after the backup. It runs again only if its receipt was lost too.
-    keys = [{key for what, key in shop.calls() if what == f"{effect} {NOT_BEGUN}"} for effect in ("charged", "mailed")]
-    assert (shop.orders("charged")[NOT_BEGUN], *map(len, keys)) == ((2, 1, 2) if is_whole else (1, 1, 1))
+    assert shop.orders("shipped") == Counter([*SHIPPED, APPROVED])
+    assert run_sql(shop.url, "select count(*), count(distinct number) from payment") == [(22, 22)]
+    charges = {call for call in shop.calls() if call[0].startswith("charged")}
+    assert len(charges) == 22, "a repeated charge has the same idempotency key"
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-def test_restore_without_the_guides_steps_refunds_shipped_orders(production: Shop):
-    lose_two_days(production, is_whole=False)
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("engine", ["sqlite"])
+def test_restore_that_claims_to_have_lost_nothing_refunds_shipped_orders(production: Shop):
+    """The control, which shows that the holds are what prevents the refunds."""
+    *_, end_holds = commands_under("After a restore")
+    production.restore(back_up_under_load(production, is_whole=False))
 
-    production.work()
-    production.let_days_pass(3)
-    production.work()
+    production.type(end_holds)
 
-    assert production.orders("refunded") == Counter([SHIPPED, OVERLOOKED, NOT_BEGUN, APPROVED, ABANDONED])
-
-
-def test_held_undo_blocks_its_order_key_until_the_hold_ends():
-    app = App()
-    effects = []
-
-    @app.task
-    def charge(order: int) -> int:
-        effects.append(f"charged {order}")
-        return order
-
-    @app.task
-    def refund(order: int) -> None:
-        effects.append(f"refunded {order}")
-
-    @app.task(name="shop.checkout", order="customer")
-    def checkout(flow: Flow, order: int) -> None:
-        flow.step(charge.call(order), undo=refund)
-        if not flow.wait_for("approved", bool, timeout="1d"):
-            raise Cancel("not approved in time")
-
-    with relet_test(app) as t:
-        checkout.enqueue(1)
-        checkout.enqueue(2)
-        t.run_until_idle()
-        app.jobs.snooze_all("30d", task="shop.checkout.undo")
-        for days, expected in ((29, ["charged 1"]), (1, ["charged 1", "refunded 1", "charged 2"])):
-            t.advance(f"{days}d")
-            t.run_until_idle()
-            assert effects == expected
+    everything = Counter([*SHIPPED, APPROVED, ABANDONED])
+    run_until_all_have_timed_out(production, lambda: production.orders("refunded") == everything)
 
 
 # ── A copy ──
@@ -241,7 +216,10 @@ def staging(production: Shop, receiver: Receiver, tmp_path: Path, request: pytes
         shop = Shop(tmp_path / "staging", f"sqlite:///{tmp_path}/staging/jobs.db")
     else:
         shop = Shop(tmp_path / "staging", request.getfixturevalue("new_migrated_pg_url"))
-    shop.restore(backup)
+    if backup.suffix == ".db":
+        shutil.copy(backup, shop.path / "jobs.db")
+    else:
+        shop.restore(backup, adopts=False)
     shop.let_days_pass(2)
     return shop
 
@@ -274,8 +252,9 @@ def test_copy_by_the_guide_runs_only_its_own_jobs(production: Shop, staging: Sho
 
 @pytest.mark.system
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
-def test_copy_that_is_not_detached_acts_as_production(staging: Shop, receiver: Receiver):
-    staging.work()
+def test_copy_that_is_not_detached_runs_and_sends_nothing(staging: Shop, receiver: Receiver):
+    assert "relet adopt" in staging.relet("worker", "--burst", status=4)
+    assert "relet adopt" in staging.relet("alerts", "test", "slack", status=4)
 
-    assert {what for what, _ in staging.calls()} >= {"refunded 1", "shipped 2", "charged 3"}
-    assert {message.path for message in receiver.received} >= {"/hook", "/hook/notify"}
+    assert not staging.calls()
+    assert not receiver.received

@@ -99,11 +99,10 @@ def move(folder: Folder, old: str, new: str) -> None:
     column(old, "insert into written (kind, n) values ('last', 0) returning n")
     until(lambda: written(new, "last"))
 
-    assert "event_seq" in shell(folder, 'relet doctor --url "$NEW_URL"', fails=True)
+    assert "relet adopt" in shell(folder, 'relet doctor --url "$NEW_URL"', fails=True)
     shell(folder, switch)
 
-    sequences = "select sequencename || ' ' || last_value from pg_sequences order by 1"
-    assert column(new, sequences) == column(old, sequences)
+    assert column(new, "select name from relet.sequences_behind()") == []
 
 
 @pytest.mark.system

@@ -2,7 +2,6 @@
 
 import os
 import shlex
-import shutil
 import subprocess
 from collections import Counter
 from contextlib import ExitStack
@@ -36,14 +35,8 @@ def run_commands(commands: list[str], folder: Folder, backup: Path) -> None:
 
 
 def restore(folder: Folder, backup: Path) -> None:
-    if folder.variables["RELET_URL"].startswith("sqlite"):
-        shutil.copy(backup, folder.path / "jobs.db")
-        for name in ("jobs.db-wal", "jobs.db-shm"):
-            (folder.path / name).unlink(missing_ok=True)
-    else:
-        run_commands(*commands_under("PostgreSQL"), folder, backup)
-    _, drop_missed_runs, *_ = commands_under("Review the restored work")
-    run_commands(drop_missed_runs, folder, backup)
+    run_commands(*commands_under("SQLite" if backup.suffix == ".db" else "PostgreSQL"), folder, backup)
+    run_commands(["relet routines pause newsletter", "relet routines resume newsletter"], folder, backup)
 
 
 @pytest.mark.system
