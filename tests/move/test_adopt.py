@@ -100,13 +100,14 @@ def test_status_health_and_metrics_call_a_copy_critical_but_probes_pass(cli: Cli
 def test_burst_prints_its_start_line_and_exits(copy: str):
     folder = project(copy)
     refused = folder.python("-m", "relet", "worker", "--burst", status=Exit.REFUSED)
+    assert "is ready" in refused
     assert "relet adopt" in refused
     assert "relet adopt" in folder.python("-m", "relet", "run", "--once", status=Exit.REFUSED)
     assert not Path("mailed").exists()
 
     folder.python("-m", "relet", "adopt")
 
-    assert folder.python("-m", "relet", "worker", "--burst").split()[:2] == refused.split()[:2]
+    assert "is ready" in folder.python("-m", "relet", "worker", "--burst")
     assert Path("mailed").exists()
 
 
