@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 def open_target_store(settings: Settings, out: Output, *, create: bool = False) -> Generator[Store]:
     """Open the database that the settings name, and close it when the block ends.
 
-    A missing SQLite file is an error unless `create` is true. Otherwise a mistyped path would look like an empty
-    database.
+    A SQLite file is created or migrated only if `create` is true. Otherwise a mistyped path would look like an empty
+    database, and a look at the store with a new release would upgrade it.
     """
     if not create:
         _refuse_missing_file(settings)
-    with closing(open_store(settings.url, keys=settings.keys)) as store:
+    with closing(open_store(settings.url, keys=settings.keys, migrates=create)) as store:
         if stale := stale_read_reason(settings.url):
             out.info(f"warning: this replica may be out of date: {stale}")
         yield store

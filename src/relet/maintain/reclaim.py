@@ -10,12 +10,11 @@ import msgspec
 from relet.maintain.protocol import NotifyWork
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.store.connections.connectivity import RECONNECT_US
 from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 from relet.store.port.values import Reclaimed
 
-RECONNECT_US = 10 * SECOND
-"""The time that a worker may need to renew its lease after an outage."""
 MAX_RECLAIM_GAP_US = 12 * SECOND
 """A longer pause between two runs of `Reclaim` may have been an outage in which a lease of 30 seconds has expired."""
 EXIT_CAUSE_WAIT_US = 50 * MS

@@ -14,9 +14,12 @@ from relet.formats.suggest import nearest
 from relet.operations.operation import Input, Invocation, Name, act, query
 from relet.records.record import Record
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo
+from relet.runtime.clock import MS, pause
+from relet.store.connections.connectivity import RECONNECT_US
 from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 
+RECONNECT_POLL_US = 250 * MS
 MIN_ID_PREFIX = 4
 """The minimum number of characters that a user must type to select a worker by the start of its id."""
 
@@ -163,8 +166,13 @@ class Recovered(Record, frozen=True):
 def recover(call: Invocation, _params: Input) -> Recovered:
     """Requeue the jobs of workers whose lease has expired, and record those workers as ended.
 
-    Running workers also do this automatically.
+    Running workers also do this automatically. If such a worker may still be running its jobs, as after an outage of
+    the store, it first gets ten seconds to reconnect.
     """
+    for _ in range(RECONNECT_US // RECONNECT_POLL_US):
+        if not call.store.longest_lease_in_outage_grace():
+            break
+        pause(RECONNECT_POLL_US)
     reclaimed = call.store.reclaim_expired(f"recovered by {call.by}")
     call.audit.done = sum(row.returned for row in reclaimed)
     return Recovered([RecoveredWorker.of(row) for row in reclaimed])

@@ -1,6 +1,7 @@
 """Test managing jobs, queues, workers, leases and dead letters through the app."""
 
 from collections.abc import Sequence
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -9,6 +10,7 @@ import pytest
 from relet import App, State, Task
 from relet.errors import NotFound, PayloadError, Refused, UniqueConflict, UsageError
 from tests.app.work import work_off
+from tests.store.helpers import Worker, put_new
 from tests.support.worker_steps import manual_worker_for
 
 
@@ -331,3 +333,18 @@ def test_queued_job_can_be_given_a_higher_priority_or_be_postponed(app: App, add
             change()
     with pytest.raises(NotFound):
         app.jobs.snooze(uuid4(), "1h")
+
+
+@pytest.mark.parametrize("reconnects", [True, False])
+def test_recover_waits_for_a_worker_whose_jobs_outlast_an_outage(
+    shared_url: str, monkeypatch: pytest.MonkeyPatch, *, reconnects: bool
+) -> None:
+    with App(shared_url) as app, closing(app.open_store()) as store:
+        put_new(store)
+        worker = Worker(store, outlasts_lease=True)
+        assert worker.claim()
+        worker.lease_us = 1
+        worker.renew()
+        worker.lease_us = 60_000_000
+        monkeypatch.setattr("relet.operations.workers.pause", lambda _us: reconnects and worker.renew())
+        assert [gone.returned for gone in app.recover()] == ([] if reconnects else [1])

@@ -73,3 +73,17 @@ def test_commands_refuse_to_use_a_postgres_database_until_it_is_migrated(cli: Cl
     )
     assert findings["wake-ups"]["found"] == "LISTEN works"
     assert findings["engine"]["found"].startswith("postgresql")
+
+
+@pytest.mark.slow
+def test_commands_that_only_read_do_not_migrate(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    url = f"sqlite:///{tmp_path}/old.db"
+    *earlier, _ = tables.steps("sqlite")
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(tables, "steps", lambda _engine: earlier)
+        cli("migrate", "--url", url)
+    Path("unmigrated_shop.py").write_text("from relet import App\napp = App()\n@app.task\ndef ship() -> None: ...\n")
+    for command in ("status", "jobs ls", "flows check -A unmigrated_shop", "backup backups", "recover --dry-run"):
+        refused = cli(*command.split(), "--url", url)
+        assert (refused.status, "relet migrate" in refused.err) == (4, True)
+    assert cli("migrate", "--url", url, "--json").json["applied"] == 1

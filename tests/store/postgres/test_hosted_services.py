@@ -4,7 +4,7 @@ import socket
 import ssl
 import traceback
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from threading import Thread
 
@@ -55,12 +55,14 @@ def test_read_only_database_is_named_and_can_be_opened_with_pgoptions(
     open_postgres(url).close()
 
 
-def test_doctor_names_postgresqls_own_setting_for_durability(
-    url: str, database: Raw, capsys: pytest.CaptureFixture[str]
-):
-    set_for_database(database, "set synchronous_commit = off")
-    main(["doctor", "--url", url])
-    assert "set synchronous_commit and fsync to on" in capsys.readouterr().out
+@pytest.mark.parametrize("pooler", ["0", "1"])
+@pytest.mark.parametrize(("default", "level"), [("off", "on"), ("remote_apply", "remote_apply")])
+def test_connections_do_not_inherit_commits_that_a_crash_loses(url: str, database: Raw, pooler, default, level):
+    set_for_database(database, f"set synchronous_commit = {default}")
+    with closing(open_postgres(with_option(url, f"pooler={pooler}"))) as store:
+        for transaction in (store._db.write, store._db.single_write):
+            with transaction() as tx:
+                assert tx.all("engine_facts")[0][1] == level
 
 
 def answer_with_tls(server: socket.socket, context: ssl.SSLContext) -> None:

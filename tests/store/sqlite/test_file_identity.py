@@ -3,6 +3,9 @@
 import logging
 import os
 import shutil
+import sqlite3
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -10,7 +13,7 @@ from pathlib import Path
 import apsw
 import pytest
 
-from relet.errors import StoreError
+from relet.errors import OutcomeUnknown, StoreError, StoreUnavailable
 from relet.store.open import open_store
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
@@ -90,7 +93,8 @@ def test_backup_can_safely_replace_a_database_file_that_is_still_open(opens: Ope
     stores = [opens() for _ in range(3)]
     before = put(stores[0], *news(20))
     copy = tmp_path / "copy.db"
-    with closing(apsw.Connection(str(file))) as reader:
+    library = sqlite3.connect if stores[0].url.startswith("sqlite+stdlib") else apsw.Connection
+    with closing(library(str(file))) as reader:
         reader.execute("vacuum into ?", (str(copy),))
     later = put(stores[1], *news(500))
     os.replace(copy, file)  # noqa: PTH105  as a shell does
@@ -142,3 +146,44 @@ def test_deleted_directory_raises_clear_error(opens: Open, file: Path):
 
     with pytest.raises(StoreError, match="does not exist"):
         put_new(store)
+
+
+def lose_log(file: Path) -> None:
+    """Drop this process's locks, and let another process close the store, which then deletes the log."""
+    file.read_bytes()
+    program = (
+        "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); db.execute('select 1 from relet_job'); db.close()"
+    )
+    subprocess.run([sys.executable, "-c", program, file], check=True)
+    assert not Path(f"{file}-wal").exists()
+
+
+def test_no_connection_of_a_process_writes_after_its_log_was_deleted(opens: Open, file: Path):
+    store = opens()
+    jobs = put(store, *news(3))
+    lose_log(file)
+    with pytest.raises(StoreUnavailable, match="log was deleted"):
+        put_new(store)
+    with pytest.raises(StoreUnavailable, match="log was deleted"):
+        opens()
+    store.close()
+    assert job_ids(opens()) == set(jobs)
+
+
+def test_commit_is_not_confirmed_if_its_log_was_deleted_meanwhile(opens: Open, file: Path):
+    with pytest.raises(OutcomeUnknown, match="log was deleted"), opens()._db.write():
+        Path(f"{file}-wal").unlink()
+
+
+@pytest.mark.parametrize(("umask", "mode"), [(0o022, 0o640), (0o002, 0o660)])
+def test_new_store_is_closed_to_other_users(opens: Open, file: Path, umask: int, mode: int):
+    previous = os.umask(umask)
+    try:
+        put_new(opens())
+    finally:
+        os.umask(previous)
+    assert {Path(f"{file}{end}").stat().st_mode & 0o777 for end in ("", "-wal", "-shm")} == {mode}
+
+
+def test_commits_are_flushed_through_the_drives_cache(opens: Open):
+    assert opens()._db.driver.execute("pragma fullfsync") == [(1,)]

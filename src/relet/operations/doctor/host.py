@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import platform
-import shlex
 import sqlite3
 import sys
 from pathlib import Path
@@ -15,7 +14,7 @@ from relet.formats.duration import format_us
 from relet.operations.doctor.findings import Findings, bad, note, ok, warning
 from relet.records.formatting import size
 from relet.runtime.clock import Clock
-from relet.runtime.platform.host import file_system, is_readable_by_all, open_files_limit
+from relet.runtime.platform.host import file_system, open_files_limit
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file
 from relet.store.sqlite.driver import has_wal_reset_bug
@@ -121,7 +120,6 @@ def check_disk(settings: Settings, clock: Clock) -> Findings:
         if free < MIN_FREE_BYTES
         else ok("disk", message)
     )
-    yield from _check_file_mode(file.absolute())
     yield from _check_file_system(folder)
     yield from _check_sync(folder, clock)
 
@@ -135,15 +133,6 @@ def _replica_file(url: str) -> Path | None:
     except SettingsError:
         return None
     return file if os.access(file, os.F_OK) else None
-
-
-def _check_file_mode(file: Path) -> Findings:
-    if is_readable_by_all(file):
-        yield note(
-            "file mode",
-            f"every user of this host can read {file}, with the arguments and results of its jobs",
-            f"If no other user needs it: chmod o-rwx {shlex.quote(str(file))}*",
-        )
 
 
 def _check_file_system(folder: Path) -> Findings:

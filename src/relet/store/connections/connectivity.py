@@ -18,6 +18,9 @@ from relet.runtime.events import Emitter
 RECONNECT_WINDOW_US = 5 * SECOND
 """How long calls wait for a server that is restarting or failing over."""
 
+RECONNECT_US = 10 * SECOND
+"""The time that a worker may need to renew its lease after an outage."""
+
 RETRY_US = 6 * SECOND
 """The longest pause before a failed store call is retried.
 
