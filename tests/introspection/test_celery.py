@@ -153,7 +153,7 @@ def test_sends_on_commit_are_replaced_only_in_djangos_tasks(app):
 
 def test_beat_calls_the_wrapped_tick(app):
     service, calls = beat.Service(app, scheduler_cls=beat.Scheduler), []
-    internals.wrap_tick(service.scheduler, lambda _usual: calls.append("tick") or service.stop())
+    internals.wrap_scheduler(service.scheduler, tick=lambda _usual: calls.append("tick") or service.stop())
 
     service.start()
 

@@ -130,7 +130,7 @@ def test_javascript_literal_parser_reads_any_json_value(value: object) -> None:
         {"script": "bin/serve", "args": ["a b", 3]},
         {"script": "a.py", "cron_restart": "0 30 4 * * *"},
         {"script": "a.py", "cron_restart": "0"},
-        {"script": "a.py", "cron_restart": "*/5 * * * * *", "max_restarts": None, "min_uptime": "soon", "cwd": 7},
+        {"script": "a.py", "max_restarts": None, "min_uptime": "soon"},
         {"script": "a.py", "name": 7, "kill_timeout": 1600.5, "\x7f\n": 1},
     ],
 )
@@ -144,7 +144,7 @@ def test_pm2_apps_with_a_shell_command_or_a_six_field_cron_expression_are_conver
     shell, timed, off = from_ecosystem(apps, yaml=True)
     assert shell.section["command"] == ["bash", "-c", "cd app && node server.js"]
     assert timed.section["cron_restart"] == "30 4 * * *"
-    assert "in UTC here" in timed.left_out[0]
+    assert timed.section["cron_tz"] == "UTC"
     assert "cron_restart" not in off.section
 
 
@@ -264,3 +264,31 @@ def test_explicit_interpreter_overrides_the_one_for_the_file_extension(interpret
 def test_ecosystem_file_without_a_usable_script_is_rejected(apps: list[object], message: str) -> None:
     with pytest.raises(UsageError, match=message):
         from_ecosystem(json.dumps({"apps": apps}))
+
+
+def test_import_keeps_what_runs_and_when(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    apps = [
+        {"script": "wipe.py", "autostart": False},
+        {"script": "report.py", "env_file": ".env.live", "cron_restart": "0 9 * * *"},
+    ]
+    (tmp_path / "apps.json").write_text(json.dumps(apps))
+    (tmp_path / ".env.live").write_text("MODE=live\n")
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
+    (tmp_path / "relet.toml").write_text(cli("up", "import", "apps.json").out)
+    (report,) = programs(tmp_path)
+    assert (report.name, report.env["MODE"], report.cron_tz) == ("report", "live", "Asia/Tokyo")
+
+
+@pytest.mark.parametrize(
+    ("keys", "time_zone", "reason"),
+    [
+        ({"cron_restart": "*/5 * * * * *"}, "UTC", "seconds"),
+        ({"cron_restart": "0 9 * * *"}, "", "TZ=Europe/Oslo"),
+        ({"cron_restart": "0 9 * * *", "autostart": False}, "UTC", "at its start"),
+        ({"cron_restart": "0 25 * * *"}, "UTC", "25"),
+        ({"autorestart": "false"}, "UTC", "autorestart"),
+    ],
+)
+def test_app_that_would_run_at_other_times_is_refused(keys: dict[str, object], time_zone: str, reason: str) -> None:
+    with pytest.raises(UsageError, match=reason):
+        from_ecosystem(json.dumps({"script": "a.py", **keys}), time_zone=time_zone)

@@ -11,6 +11,7 @@ import signal
 import weakref
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import cache, partial, wraps
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -396,9 +397,23 @@ def replace_links(task: Any, links: list[Any]) -> None:
     task.request.callbacks = links
 
 
-def wrap_tick(scheduler: Any, around: Callable[..., Any]) -> None:
-    """Wrap the method that Beat calls each time it wakes."""
-    scheduler.tick = partial(around, scheduler.tick)
+def wrap_scheduler(scheduler: Any, **wrappers: Callable[..., Any]) -> None:
+    """Wrap methods of Beat's scheduler, such as `tick`. Each wrapper gets the method as its first argument."""
+    for name, around in wrappers.items():
+        setattr(scheduler, name, partial(around, getattr(scheduler, name)))
+
+
+def set_last_run(scheduler: Any, entry: Any, last_run: datetime) -> None:
+    """Change when an entry has last run, and let the scheduler work out again which one is next."""
+    if entry.last_run_at.timestamp() != last_run.timestamp():
+        # A crontab compares the hours of this time, so it must be in the schedule's zone.
+        entry.last_run_at = last_run.astimezone(entry.default_now().tzinfo)
+        scheduler._heap = None
+
+
+def has_own_lock(scheduler: Any) -> bool:
+    """Return whether a scheduler already lets only one Beat work, as RedBeat does."""
+    return bool(getattr(scheduler, "lock_key", None))
 
 
 def prepare_for_takeover(scheduler: Any) -> None:

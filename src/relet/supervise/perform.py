@@ -130,7 +130,7 @@ class RequestHandler:
                 continue
             due = self._cron_due_at.get(program.name)
             if due is None or (due <= wall and self._fleet.rolling is None):
-                self._cron_due_at[program.name] = _next_due(program.cron_restart, wall)
+                self._cron_due_at[program.name] = _next_due(program, wall)
                 if due is not None:
                     self._run_cron_restart(program)
 
@@ -266,11 +266,11 @@ def _aborted_reload_answer(error: str) -> Answer:
     )
 
 
-def _next_due(cron: str, wall: int) -> int:
-    """Return the next time after `wall` that matches the cron expression in UTC."""
+def _next_due(program: Program, wall: int) -> int:
+    """Return the next time after `wall` that matches the program's `cron_restart`."""
     from relet.rules.schedules.recurrence import Recurrence
 
-    due = Recurrence.of(cron=cron).next_after(wall)
+    due = Recurrence.of(cron=program.cron_restart, tz=program.cron_tz).next_after(wall)
     return NEVER if due is None else due
 
 

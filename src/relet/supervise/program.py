@@ -142,8 +142,10 @@ class Program(msgspec.Struct, frozen=True):
     treekill: bool = True
     """Whether stopping or killing a process also signals its descendants."""
     cron_restart: str = ""
-    """A five-field cron expression (UTC) for reloading the program, one process at a time. It also starts a program that has
+    """A five-field cron expression for reloading the program, one process at a time. It also starts a program that has
     ended for good (`autorestart = false`)."""
+    cron_tz: str = "UTC"
+    """The time zone of `cron_restart`, such as "Europe/Oslo"."""
     orphan_timeout_us: int = 3 * SECOND
     """The time for which a process may outlive a killed supervisor.
 

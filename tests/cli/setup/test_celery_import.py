@@ -10,11 +10,15 @@ import pytest
 from celery import Celery
 from celery.schedules import crontab, schedule
 
+from relet import App
+from relet.testing import relet_test
 from tests.cli.conftest import Cli, CommandResult
 from tests.support.commands import Exit
 
 Import = Callable[..., CommandResult]
-PLAIN = "app.schedules.upsert_by_name('plain', 'ping', {}, every=5, overlap='allow')"
+PLAIN = (
+    "app.schedules.upsert_by_name('plain', 'ping', {}, every=5, anchor='2030-01-01T00:00:00+00:00', overlap='allow')"
+)
 
 
 class BusinessHours(schedule): ...
@@ -30,6 +34,7 @@ def run_import(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> Import:
     def run(entry: dict[str, Any], **settings: Any) -> CommandResult:
         project = ModuleType("beat_project")
         project.app = celery = Celery(broker="memory://", set_as_current=False, fixups=[])
+        celery.now = lambda: datetime(2030, 1, 1, tzinfo=UTC)
         monkeypatch.setitem(sys.modules, project.__name__, project)
 
         @celery.task(name="report", time_limit=30, shared=False)
@@ -74,6 +79,7 @@ def test_imported_celery_beat_entry_keeps_its_schedule_and_arguments_and_options
         ({"schedule": BusinessHours(60)}, {}, "BusinessHours"),
         ({"schedule": ExceptHolidays(0, 3)}, {}, "ExceptHolidays"),
         ({"options": {"expires": datetime(2030, 1, 1, tzinfo=UTC)}}, {}, "not a duration"),
+        ({"options": {"countdown": 600, "priority": 3}}, {}, "schedule: countdown"),
         ({"task": "report", "kwargs": {"colour": "red"}}, {}, "colour"),
     ],
 )
@@ -99,3 +105,16 @@ def test_import_explains_that_celery_is_not_installed(cli: Cli, monkeypatch: pyt
     ran = cli("import", "celery", "-A", "project")
     assert ran.status == Exit.USAGE
     assert "Celery is not installed" in ran.err
+
+
+def test_imported_interval_waits_like_a_new_beat(run_import: Import):
+    source = run_import({"task": "report", "schedule": timedelta(days=30)}).out.removesuffix(f"{PLAIN}\n")
+    assert "set anchor to the time of its last run" in source
+    app, runs = App(), []
+    app.task(lambda kind="daily": runs.append(kind), name="report")
+    with relet_test(app, now=datetime(2030, 1, 2, tzinfo=UTC)) as t:
+        exec(source, {"app": app})
+        t.play("28d")
+        assert runs == []
+        t.play("2d")
+    assert runs == ["daily"]

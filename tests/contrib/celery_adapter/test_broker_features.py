@@ -1,6 +1,7 @@
 """What `relet doctor`, a starting worker and a sender say about the features of a broker that do not carry over."""
 
 import re
+import time
 
 import pytest
 from celery.beat import ScheduleEntry
@@ -9,6 +10,7 @@ from kombu import Exchange, Queue, binding
 
 from relet.contrib.celery import Celery
 from relet.contrib.celery.broker_features import find_broker_features
+from relet.errors import SettingsError, UsageError
 from relet.operations.doctor.examine import has_fixable_warning
 from tests.contrib.celery_adapter.deployment import deployed
 from tests.support.waiting import WAIT_SECONDS
@@ -39,23 +41,28 @@ REPORTED = {
     "fanout in a binding": (queue([binding(Exchange("all", "fanout"))]), "exchange all .* every sender"),
     "default topic": ({"task_default_exchange_type": "topic"}, "exchange celery .* every sender"),
     "exchange of others": ({"task_routes": {"a.*": {"exchange": "crm", "routing_key": "a"}}}, "exchange crm "),
+    "alternate": (queue(Exchange("in", arguments={"alternate-exchange": "rest"})), "alternate-exchange of in.*queue="),
+    "dead letters": (argument("x-dead-letter-exchange", ""), "x-dead-letter-exchange .*on_dead"),
+    "consumer priority": (queue(consumer_arguments={"x-priority": 5}), "x-priority .*RELET_TIER"),
+}
+REFUSED = {
     "headers": (queue(Exchange("kinds", "headers")), "kinds has the type headers.*task_routes"),
     "delays": (queue(Exchange("later", "x-delayed-message")), "later .*countdown="),
-    "alternate": (queue(Exchange("in", arguments={"alternate-exchange": "rest"})), "alternate-exchange of in.*queue="),
-    "ttl": (argument("x-message-ttl", 0), "x-message-ttl of the queue mail.*expires=.*countdown="),
-    "ttl option": (queue(message_ttl=2), "x-message-ttl of the queue mail.*expires="),
+    "delay queue": (queue(message_ttl=2, queue_arguments={"x-dead-letter-exchange": ""}), "queue mail.*countdown="),
     "length": (queue(max_length=2, max_length_bytes=9), "x-max-length, x-max-length-bytes of .*--max-wait"),
-    "dead letters": (argument("x-dead-letter-exchange", ""), "x-dead-letter-exchange .*on_dead"),
     "one consumer": (argument("x-single-active-consumer", value=True), "mail.*--concurrency 1"),
-    "consumer priority": (queue(consumer_arguments={"x-priority": 5}), "x-priority .*RELET_TIER"),
     "unknown": (argument("x-message-deduplication", value=True), "x-message-deduplication of the queue mail"),
     "queue in a route": ({"task_routes": ([("a", {"queue": Queue("own", max_length=1)})],)}, "queue own"),
-    "expiration in a route": ({"task_routes": {"a.*": {"expiration": 5}}}, r"expiration= in calls of a\.\*,.*expires="),
-    "expiration in Beat": (
-        {"beat_schedule": {"often": {"task": "ping", "schedule": 5, "options": {"expiration": 5}}}},
-        "expiration= in calls of ping",
-    ),
+    "fifo": ({"broker_transport": "sqs", "task_default_queue": "pay.fifo"}, "pay.fifo .*order="),
 }
+
+
+@pytest.mark.parametrize(("settings", "pattern"), REFUSED.values(), ids=REFUSED)
+def test_worker_refuses_a_feature_without_which_it_would_do_harm(celery, settings, pattern):
+    celery.conf.update(settings)
+
+    with pytest.raises(SettingsError, match=pattern):
+        celery.relet_adapter.prepare_worker(celery.relet.settings)
 
 
 @pytest.mark.parametrize(("settings", "pattern"), REPORTED.values(), ids=REPORTED)
@@ -75,7 +82,7 @@ def test_features_of_sqs_are_named_only_for_that_broker(celery, broker, acknowle
     @celery.task(acks_late=True, acks_on_failure_or_timeout=acknowledges_failures, shared=False)
     def flaky(): ...
 
-    patterns = ["DeduplicationId.*idempotency_key=", "GroupId.*order=", "DelaySeconds.*countdown=", "SQS.*on_dead"]
+    patterns = ["SQS.*countdown=.*on_dead"]
     if not acknowledges_failures:
         patterns.append("backoff_policy.*autoretry_for=")
     for pattern, finding in zip(patterns if broker == "sqs" else [], findings(celery), strict=True):
@@ -116,13 +123,39 @@ def test_consumer_step_is_named(celery, step):
     assert re.search("Listener .*kombu.Connection", finding)
 
 
-def test_call_with_expiration_warns_once(celery, caplog):
-    celery.send_task("with.expires", expires=5)
-    for _ in range(2):
-        celery.send_task("with.expiration", expiration=5)
+@pytest.mark.parametrize(
+    ("settings", "options", "pattern"),
+    [
+        ({}, {"MessageGroupId": "7"}, "MessageGroupId.*order="),
+        ({}, {"MessageDeduplicationId": "order-7"}, "MessageDeduplicationId.*idempotency_key="),
+        (argument("x-dead-letter-exchange", ""), {"queue": "mail", "expiration": 60}, "countdown="),
+        (queue(Exchange("later", "x-delayed-message")), {"queue": "mail"}, "x-delayed-message.*countdown="),
+    ],
+)
+def test_call_that_relet_cannot_honour_is_refused(celery, settings, options, pattern):
+    celery.conf.update(settings)
 
-    (line,) = [each.getMessage() for each in caplog.records if each.name == "relet.celery"]
-    assert re.search("expiration= in calls of with.expiration.*expires=", line)
+    with pytest.raises(UsageError, match=pattern):
+        celery.send_task("pay", **options)
+
+    assert celery.relet.jobs.list() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_loader", [False, True], ids=["relet worker", "celery worker"])
+def test_delay_and_time_to_live_apply(tmp_path, shared_url, has_loader):
+    with deployed(tmp_path, shared_url, has_loader=has_loader) as shop:
+        send = shop.tasks.process.apply_async
+        expired = [send(expiration=1), send(queue=Queue("celery", message_ttl=1))]
+        in_time = [send(expiration=600), send(expires=600)]
+        delayed = send(DelaySeconds=900, expiration=1)
+        time.sleep(1.1)
+        with shop.worker():
+            for result in expired:
+                shop.job(result, "cancelled")
+            for result in in_time:
+                shop.job(result, "succeeded")
+            assert shop.job(delayed).state == "scheduled"
 
 
 FEATURES = """
@@ -134,7 +167,7 @@ class Listener(ConsumerStep):
         return [kombu.Consumer(channel, [Queue("sensors")], callbacks=[print])]
 
 app.steps["consumer"].add(Listener)
-app.conf.task_queues.append(Queue("fresh", message_ttl=5))
+app.conf.task_queues.append(Queue("fresh", consumer_arguments={"x-priority": 5}))
 """
 
 
@@ -148,5 +181,16 @@ def test_doctor_and_worker_name_the_features(tmp_path, has_loader):
         doctor = shop.command("doctor", "-A", "shop", *["--strict"] * has_loader)
 
     for output in (shop.log(), " ".join(doctor.split())):
-        for text in ("exchange news", "x-message-ttl of the queue fresh", "consumer step Listener"):
+        for text in ("exchange news", "x-priority of the queue fresh", "consumer step Listener"):
             assert text in output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_loader", [False, True], ids=["relet worker", "celery worker"])
+def test_worker_exits_at_a_refused_feature(tmp_path, has_loader):
+    with deployed(tmp_path, f"sqlite:///{tmp_path}/jobs.db", has_loader=has_loader) as shop:
+        shop.extend('app.conf.task_queues.append(Queue("short", max_length=5))')
+        with shop.worker() as worker:
+            assert worker.wait(WAIT_SECONDS) != 0
+
+    assert "x-max-length of the queue short" in shop.log()

@@ -31,6 +31,7 @@ from relet.app.tasks.options import CallOptions, check_option_names
 from relet.app.tasks.routine import WhenOptions, build_schedule, with_default_zone
 from relet.app.tasks.task import Call, Producer
 from relet.errors import UsageError
+from relet.formats.moment import iso_date, to_at
 from relet.formats.names import task_name
 from relet.formats.option_values import convert_options, storable_count
 from relet.job.job import NewJob
@@ -216,6 +217,11 @@ class ScheduleOptions(WhenOptions, total=False):
     """Disable the schedule after this many of its jobs in a row have failed permanently.
 
     The default, None, means never.
+    """
+    anchor: datetime | str
+    """A time in the past from which `every` is counted, such as the last run in another system.
+
+    The first run is then the next one in that rhythm, instead of being due at once. Text must be in ISO 8601.
     """
 
 
@@ -422,7 +428,13 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
             "Leave the option out, because a schedule enqueues each of its runs only once."
         )
     failures = storable_count(given.get("max_consecutive_failures"))
-    return build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)
+    schedule = build_schedule(job, name, ScheduleKind.SCHEDULE, Mode.SCHEDULED, given, max_failures=failures)
+    if (anchor := given.get("anchor")) is None:
+        return schedule
+    if schedule.rule is None or not schedule.rule.every_us:
+        raise UsageError(f"Schedule {name!r}: anchor applies only to every=. Nothing was changed. Leave it out.")
+    moment = cast("datetime", iso_date(anchor) if isinstance(anchor, str) else anchor)
+    return replace(schedule, rule=replace(schedule.rule, anchor_at=max(1, to_at(moment, name="anchor"))))
 
 
 # ── Saving and deleting schedules, at once or in the caller's transaction ──

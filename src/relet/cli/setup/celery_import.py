@@ -1,6 +1,6 @@
 """`relet import celery`: convert Celery's `beat_schedule` to Python source that creates the same schedules in Relet.
 
-If an entry would behave differently in Relet, it is either rejected or converted with a warning comment.
+An entry is rejected if Relet would run something else, or at other times.
 """
 
 from __future__ import annotations
@@ -29,6 +29,19 @@ from relet.rules.schedules.celery_beat import convert_schedule, duration_seconds
 from relet.rules.schedules.recurrence import Recurrence
 
 _SUPPORTED_OPTIONS = ("queue", "expires", "time_limit")
+_HARMLESS_OPTIONS = (
+    "compression",
+    "delivery_mode",
+    "ignore_result",
+    "priority",
+    "retry",
+    "retry_policy",
+    "serializer",
+    "shadow",
+    "soft_time_limit",
+)
+"""The options that are left out with a note, because the same task still runs at the same times."""
+_LONG_INTERVAL_SECONDS = 3600
 
 
 def configure(parser: Parser) -> None:
@@ -108,12 +121,18 @@ def entries(celery: Any) -> Iterator[BeatEntry]:
 def _convert_entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntry:
     when = convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
     Recurrence.of(**when)
+    dropped = set(entry.get("options") or ()).difference(_SUPPORTED_OPTIONS)
+    if essential := sorted(dropped.difference(_HARMLESS_OPTIONS)):
+        raise UsageError(f"these options have no equivalent in a schedule: {', '.join(essential)}")
+    notes = [f"options that were left out: {', '.join(sorted(dropped))}"] if dropped else []
+    if "every" in when:  # Like a new Beat, wait for one interval. Without an anchor, the first run would be at once.
+        when["anchor"] = (entry.get("last_run_at") or celery.now()).replace(microsecond=0).isoformat()
+        if when["every"] >= _LONG_INTERVAL_SECONDS and not entry.get("last_run_at"):
+            notes.append("the interval counts from now; to keep its rhythm, set anchor to the time of its last run")
     options = _options(celery, entry)
     parts = [*map(repr, (task_name(name), task_name(entry["task"]), _arguments(celery, entry)))]
     parts += [f"{key}={value!r}" for key, value in {**when, "overlap": "allow", "options": options}.items() if value]
-    dropped = sorted(set(entry.get("options") or ()).difference(_SUPPORTED_OPTIONS))
-    note = f"options that were left out: {', '.join(dropped)}" if dropped else ""
-    return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
+    return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", "; ".join(notes))
 
 
 def _arguments(celery: Any, entry: Mapping[str, Any]) -> Any:

@@ -7,7 +7,7 @@ as django-celery-beat's, runs on one worker at a time.
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import partial
 from typing import Any, cast
@@ -15,6 +15,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from relet.contrib.celery.bridge import Bridge
+from relet.contrib.celery.broker_features import BROKER_OPTIONS, arguments_of
 from relet.contrib.celery.jobs import build_job
 from relet.contrib.celery.messages import plain_message
 from relet.contrib.celery.routing import routed_queue
@@ -76,6 +77,8 @@ def _to_routine(bridge: Bridge, name: str, entry: Mapping[str, Any]) -> Schedule
     call = list[Any](entry.get("args") or ()), dict[str, Any](entry.get("kwargs") or {})
     if task not in bridge.app.tasks or options.keys() & {"exchange", "routing_key", "task_id"}:
         raise UsageError("The entry is for another application's workers, or chooses its own route or id.")
+    if options.keys() & BROKER_OPTIONS:
+        raise UsageError("The entry has an option of a broker, which applies only when a task is sent.")
     if any(call) and options.get("serializer", getattr(celery.tasks.get(task), "serializer", "json")) != "json":
         raise UsageError("The arguments might not survive as JSON.")
     message = plain_message(routed_queue(celery, task, call, options), call)
@@ -83,6 +86,8 @@ def _to_routine(bridge: Bridge, name: str, entry: Mapping[str, Any]) -> Schedule
     message.properties["priority"] = options.get("priority", getattr(celery.tasks.get(task), "priority", None))
     job = build_job(bridge, task, message)
     expires = options.get("expires") or getattr(celery.tasks.get(task), "expires", None)
+    if "x-message-ttl" in arguments_of(celery.amqp.queues.get(job.queue)):
+        raise UsageError("The entry's queue has a TTL, which applies only when a task is sent.")
     timing = convert_schedule(celery, entry["schedule"], relative=entry.get("relative", False))
     return Schedule(
         name=task_name(name),
@@ -115,20 +120,22 @@ MAX_PAUSE_SECONDS = 5
 
 
 class HostedBeat:
-    """Ticks the scheduler while this worker holds its lock. It uses none of the worker's slots."""
+    """Ticks a scheduler while this process holds its lock. Each takeover starts with a new one, and its stored times."""
 
-    def __init__(self, bridge: Bridge, entries: Mapping[str, Any]) -> None:
+    def __init__(self, bridge: Bridge, new_scheduler: Callable[[], Any]) -> None:
         self._bridge = bridge
-        self._scheduler_class = own_scheduler(bridge.celery) or partial(StoredScheduler, bridge, entries)
+        self._new_scheduler = new_scheduler
         self._owner = bridge.app.ids.session().hex()
-        self._service: Any = None
+        self._current: Any = None
         self._held_until = 0
 
     def tick(self) -> float:
         """Send a task if one is due, and return the seconds until the next call."""
         now = self._bridge.app.clock.steady()
         is_held = self._hold(LOCK_US)
-        if not is_held or now > self._held_until:  # Another worker may have sent tasks, so start from the stored times.
+        if (
+            not is_held or now > self._held_until
+        ):  # Another process may have sent tasks, so start from the stored times.
             self._close_scheduler()
         if not is_held:
             return MAX_PAUSE_SECONDS
@@ -140,8 +147,8 @@ class HostedBeat:
             raise
 
     def close(self) -> None:
-        """Stop the scheduler, and let another worker take over at once."""
-        if self._service is not None:
+        """Stop the scheduler, and let another process take over at once."""
+        if self._current is not None:
             self._close_scheduler()
             self._hold(0)
 
@@ -149,17 +156,25 @@ class HostedBeat:
         return self._bridge.write(partial(take_lock, f"celery-beat-{self._bridge.celery.main}", self._owner, for_us))
 
     def _scheduler(self) -> Any:
-        if self._service is None:
-            service = beat.Service(self._bridge.celery, scheduler_cls=self._scheduler_class)
-            prepare_for_takeover(service.scheduler)
-            self._service = service
-            signals.beat_init.send(sender=service)
-        return self._service.scheduler
+        if self._current is None:
+            self._current = self._new_scheduler()
+            prepare_for_takeover(self._current)
+        return self._current
 
     def _close_scheduler(self) -> None:
-        service, self._service = self._service, None
-        if service is not None:
-            service.scheduler.close()
+        scheduler, self._current = self._current, None
+        if scheduler is not None:
+            scheduler.close()
+
+
+def start_scheduler(bridge: Bridge, entries: Mapping[str, Any]) -> Any:
+    """Create the scheduler of `relet worker`, and announce it as Beat would."""
+    service = beat.Service(
+        bridge.celery, scheduler_cls=own_scheduler(bridge.celery) or partial(StoredScheduler, bridge, entries)
+    )
+    prepare_for_takeover(service.scheduler)  # RedBeat would take its own lock at the signal.
+    signals.beat_init.send(sender=service)
+    return service.scheduler
 
 
 class StoredScheduler(beat.Scheduler):

@@ -14,7 +14,7 @@ from relet.contrib.celery.history import forgotten_key, has_backend, read_last_r
 from relet.contrib.celery.jobs import load_operator_limits
 from relet.contrib.celery.messages import unpack
 from relet.contrib.celery.reporting import send_to_sentry
-from relet.contrib.celery.schedules import HostedBeat, own_scheduler
+from relet.contrib.celery.schedules import HostedBeat, own_scheduler, start_scheduler
 from relet.errors import PayloadError, StoreError, StoreUnavailable
 from relet.formats.envelope import require_decrypted
 from relet.formats.ids import id_text
@@ -85,7 +85,7 @@ def running_services(
         stack.enter_context(repeating("reporting ended jobs to Celery", report, report_remaining))
         stack.enter_context(repeating("deleting expired results", prune))
         if entries is not None and (entries or own_scheduler(bridge.celery)):
-            beat = HostedBeat(bridge, entries)
+            beat = HostedBeat(bridge, partial(start_scheduler, bridge, entries))
             stack.enter_context(
                 repeating("Celery's scheduler", lambda: beat.tick() if may_act() else POLL_SECONDS, beat.close)
             )
