@@ -312,6 +312,6 @@ def test_error_says_how_to_fix_an_openssl_that_lacks_the_required_cipher(monkeyp
     def unsupported(key: bytes) -> None:
         raise UnsupportedAlgorithm("AES-GCM-SIV is not supported by this version of OpenSSL")
 
-    monkeypatch.setattr("relet.store.db.cipher.AESGCMSIV", unsupported)
+    monkeypatch.setattr("cryptography.hazmat.primitives.ciphers.aead.AESGCMSIV", unsupported)
     with pytest.raises(SettingsError, match=r"lacks the cipher AES-GCM-SIV.*--only-binary"):
         Keyring(["A" * 43])

@@ -1,4 +1,4 @@
-"""`relet doctor` reports a public role that can reach Relet's tables, and its advice closes them."""
+"""Relet closes its tables to public roles. `relet doctor` reports what stays open, and its advice closes that."""
 
 from contextlib import closing, suppress
 
@@ -39,6 +39,19 @@ def test_role_that_can_write_the_outbox_is_critical(orm, app, admin, pg_url):
         assert admin.execute("select has_table_privilege('anon', 'entry', 'insert')").fetchone() == (True,)
 
 
+@pytest.mark.parametrize("is_owner", [True, False])
+def test_worker_closes_the_outbox_if_it_may_and_starts_in_any_case(app, admin, pg_url, is_owner):
+    with suppress(psycopg.errors.DuplicateObject, psycopg.errors.UniqueViolation):
+        admin.execute("create role outbox_relay")
+    admin.execute("alter default privileges in schema public grant all on tables to anon, outbox_relay")
+    with closing(SqlalchemyShop(app, pg_url)) as shop:
+        with shop.db.connect() as sql:
+            sql.run("reset role" if is_owner else "set role outbox_relay")
+            shop.new_relay().check(sql)
+        assert [finding.level for finding in findings(app)] == ([] if is_owner else ["bad"])
+        assert admin.execute("select has_table_privilege('anon', 'entry', 'insert')").fetchone() == (True,)
+
+
 SECURED = "grant all on jobs_outbox to anon; alter table jobs_outbox enable row level security"
 
 
@@ -68,12 +81,15 @@ def test_level_follows_what_the_role_can_do(app, admin, pg_url, grants, levels):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", ["relet", "public"])
-def test_role_that_can_write_to_the_store_is_critical(admin, pg_url, schema):
+def test_store_is_closed_to_public_roles_and_a_later_grant_is_critical(admin, pg_url, schema):
     admin.execute(f"create schema if not exists {schema}; grant usage on schema {schema} to anon")
     admin.execute(f"alter default privileges in schema {schema} grant all on tables to anon")
     admin.execute("create table public.product (name text); grant select on public.product to anon")
     migrate(url := f"{pg_url}?schema={schema}")
     with App(url) as app:
+        admin.execute(f"select {schema}.ensure_partitions(5)")
+        assert findings(app) == []
+        admin.execute(f"grant insert on {schema}.job to anon")
         (finding,) = findings(app)
         assert finding.level == "bad"
 

@@ -66,7 +66,7 @@ def test_alerts_over_the_hourly_limit_are_delayed_unless_they_are_critical():
 def test_escalation_from_warning_to_critical_alerts_each_channel_once(shop: Shop, chat: Receiver):
     with Receiver() as urgent, Receiver(status(202)) as pagerduty:
         shop.app.alerts.add("slack", urgent.url, name="urgent", severity="critical")
-        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url)
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, severity="warning", events_url=pagerduty.url)
         repairs = [incidents.job_dies(shop) for _ in range(5)]
         shop.check_alerts(7)
         repairs[0]()

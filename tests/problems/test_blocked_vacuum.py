@@ -151,3 +151,27 @@ def test_transaction_on_a_standby_is_traced_to_its_feedback():
 
     assert "a transaction on the standby" in problem.what
     assert "pg_terminate_backend" not in problem.next
+
+
+def test_unused_replication_slot_is_named_and_its_advice_drops_it():
+    with server_pair() as pair:
+        run(pair.old, ORDINARY_ROLE)
+        run(pair.old, "alter system set synchronous_standby_names = ''")
+        run(pair.old, "select pg_reload_conf()")
+        run(pair.old, "select pg_create_physical_replication_slot('gone', true)")
+        bed = PostgresBed(pair.old)
+        run(pair.new, "alter system set hot_standby_feedback = on")
+        run(pair.new, "alter system set primary_slot_name = 'gone'")
+        run(pair.new, "select pg_reload_conf()")
+        until(lambda: run(pair.old, "select 1 from pg_replication_slots where slot_name = 'gone' and xmin is not null"))
+        run(pair.new, "alter system set primary_conninfo = ''")
+        run(pair.new, "select pg_reload_conf()")
+        until(lambda: run(pair.old, "select 1 from pg_replication_slots where slot_name = 'gone' and not active"))
+        with closing(Shop(bed)) as shop:
+            outlast(shop)
+
+            [problem] = [problem for problem in problems(shop) if problem.kind == "vacuum_blocked"]
+            assert "the unused replication slot 'gone'" in problem.what
+            run(pair.old, problem.next.partition(": ")[2])
+            assert "vacuum_blocked" not in [problem.kind for problem in problems(shop)]
+        bed.drop()

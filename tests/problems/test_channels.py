@@ -47,6 +47,13 @@ def test_alert_delivery_error_shows_the_server_reply_with_the_secret_hidden(cli:
     assert all("slack" in output and SECRET not in output for output in (added.err, *outputs))
 
 
+@pytest.mark.parametrize(("flags", "severity"), [((), "critical"), (("--severity", "warning"), "warning")])
+def test_pagerduty_channel_gets_only_critical_alerts_by_default(cli: Cli, flags: tuple[str, ...], severity: str):
+    with Receiver(status(202)) as pagerduty:
+        assert cli("alerts", "add", "pagerduty", ROUTING_KEY, "--events-url", pagerduty.url, *flags).status == 0
+    assert cli("alerts", "ls").rows[0][3] == severity
+
+
 def test_adding_a_pagerduty_channel_sends_and_resolves_a_test_alert(cli: Cli):
     with Receiver(status(202)) as pagerduty:
         assert cli("alerts", "add", "pagerduty", ROUTING_KEY, "--events-url", pagerduty.url).status == 0

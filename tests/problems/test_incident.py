@@ -65,7 +65,7 @@ def test_dashboard_status_doctor_and_metrics_list_the_same_problems_with_the_mos
 def test_every_alert_channel_is_notified_once_when_each_problem_begins_and_ends(shop: Shop):
     with Receiver() as chat, Receiver(status(202)) as pagerduty, mail_server() as mail:
         shop.app.alerts.add("slack", chat.url, dashboard=DASHBOARD)
-        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url, dashboard=DASHBOARD)
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, severity="warning", events_url=pagerduty.url, dashboard=DASHBOARD)
         shop.app.alerts.add("email", f"smtp+insecure://{mail.address}", to="ops@example.com", dashboard=DASHBOARD)
         repairs = stage_ten_problems(shop)
         shop.advance(4 * MINUTE)

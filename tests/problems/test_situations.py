@@ -47,7 +47,7 @@ def shop(bed: Bed) -> Iterator[BusyShop]:
 @pytest.fixture
 def pager(shop: BusyShop) -> Iterator[Receiver]:
     with Receiver(status(202)) as receiver:
-        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=receiver.url)
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, severity="warning", events_url=receiver.url)
         yield receiver
 
 

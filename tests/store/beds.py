@@ -211,6 +211,7 @@ class PostgresBed(Bed):
         resets = (
             f"update relet.test_clock set wall = {BEGINNING}, lease = 0",
             "select setval('relet.ready_seq', 1, false)",
+            "update relet.origin set encrypted_at = null where encrypted_at is not null",
         )
         deletions = ", ".join(f"d{n} as (delete from relet.{table})" for n, table in enumerate(dict.fromkeys(tables)))
         self.all_rows([f"with {deletions} select 1", *resets])

@@ -31,6 +31,7 @@ SMALL_INDEXES = {
 
 STATES = "waiting scheduled ready dead"
 DELIBERATE_SCANS = {
+    "It runs once, when a webhook is created.": {"webhook_orphan_deliveries": "delivery"},
     "A bulk cancel asks once whether it has to search for flows. The scan stops at the first undo job.": {
         "undo_any_waiting": "waiting",
     },

@@ -40,13 +40,13 @@ def test_costs_are_grouped_and_filtered_by_query_parameters(open_site: TestClien
 
 def test_spending_budget_can_be_managed_through_the_http_api(open_site: TestClient, spent: None, app: App):
     made = open_site.put(f"{API}/budgets/models", json={"amount": "1 USD/day", "queue": "models"}).json()
-    assert (made["state"], made["amount"], made["closes"]) == ("open", "1", ["models"])
+    assert (made["state"], made["amount"], made["closes"]) == ("exceeded", "1", ["models"])
     app.tasks["ask"].enqueue("how?")
     work_off(app)
     assert open_site.get(f"{API}/budgets").json()["budgets"][0]["state"] == "exceeded"
     page = open_site.get("/admin/workers/costs").text
     assert "exceeded" in page
-    assert "$3.00" in page
+    assert "$2.00" in page
     assert open_site.post(f"{API}/budgets/models/lift", json={}).json()["state"] == "lifted"
     assert open_site.get(f"{API}/budgets/models").json()["keys"] == []
     assert open_site.delete(f"{API}/budgets/models").status_code == 200

@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable
 from typing import cast
 
-from relet.errors import PayloadError, UsageError
+from relet.errors import PayloadError, SettingsError, UsageError
 
 # ── Envelopes ──
 
@@ -71,6 +71,14 @@ def require_decrypted(text: str, what: str) -> str:
             "Nothing was changed. See which keys are in use: relet keys ls"
         )
     return text
+
+
+def missing_key_error() -> SettingsError:
+    """Return the error for a process without keys that tries to write a value to an encrypted store."""
+    return SettingsError(
+        "The store is encrypted, and this process has no key, so it would write plain text. Nothing was written. Set "
+        "RELET_KEYS to the key. To allow plain text, set it to: plain"
+    )
 
 
 # ── Key settings ──

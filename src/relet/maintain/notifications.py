@@ -81,11 +81,12 @@ class ReportBudgets(msgspec.Struct):
 
     def run(self, store: Store) -> int | None:
         for name, key, rule, use in store.take_budget_alerts():
+            unpriced = "" if use.unpriced_model is None else f" and unpriced tokens of model {use.unpriced_model}"
             self.emit(
                 "budget.warned" if use.exceeded_at is None else "budget.exceeded",
                 budget=name,
                 key=key,
-                spent=money_text(decimal_of(use.total), rule.unit),
+                spent=money_text(decimal_of(use.total), rule.unit) + unpriced,
                 amount=str(rule),
                 until=time_text(use.until_at),
                 does=_describe_action(rule.on_exceeded, rule.closes, rule.limit),

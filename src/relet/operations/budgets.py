@@ -11,8 +11,14 @@ from relet.operations.operation import Input, Invocation, Name, PageSize, act, q
 from relet.records.costs import BudgetInfo
 from relet.records.record import Record, RedactedText
 from relet.rules.costs.budget import BudgetRule, BudgetUsage, budget_name, rule_of
-from relet.store.port.metrics import BudgetRow
+from relet.rules.costs.costs import TOKENS, is_money
+from relet.runtime.clock import DAY
+from relet.store.limits.queue_limits import CODE
+from relet.store.port.metrics import BudgetRow, CostFilter
 from relet.store.port.store import Store
+
+KNOWN_FOR_US = 35 * DAY
+"""For how long a recorded cost shows that its queue and its unit exist."""
 
 
 class BudgetList(Record, frozen=True):
@@ -85,7 +91,7 @@ class SetBudget(OneBudget):
 def change(call: Invocation, params: SetBudget) -> BudgetInfo:
     """Create or change a budget for all workers.
 
-    If the budget was used up and had stopped jobs, those jobs can run again until the changed budget is used up.
+    It counts what its period has already spent, so it may stop jobs at once, or let them run again.
     """
     rule = _updated_rule(call.store, params)
     return call.change(
@@ -113,8 +119,15 @@ def lift(call: Invocation, params: LiftBudget) -> BudgetInfo:
 
 @act("budgets.forget", "/budgets/{name}", method="DELETE")
 def forget(call: Invocation, params: OneBudget) -> BudgetInfo:
-    """Remove a budget. A budget that is declared in code is created again when a worker next starts."""
-    return call.remove(lambda: _read_budget(call.store, params.name), lambda: call.store.forget_budget(params.name))
+    """Go back to the budget that the code declares, or remove the budget if the code declares none."""
+
+    def reset() -> bool:
+        is_the_codes = (
+            _require_row(call.store, params.name).origin == CODE and params.name in call.app._declared_budgets
+        )
+        return not is_the_codes and call.store.forget_budget(params.name)
+
+    return call.remove(lambda: _read_budget(call.store, params.name), reset)
 
 
 def _require_row(store: Store, name: str) -> BudgetRow:
@@ -132,9 +145,24 @@ def _info(store: Store, row: BudgetRow, key: str = "") -> BudgetInfo:
     """Build the `BudgetInfo` for a budget, including what the tenant `key` has spent in the current period."""
     began_at, until_at = row.rule.span(store.now())
     use = store.insights.budget_use(row.name, key)
-    return BudgetInfo.of(
-        row, key, use if use is not None and use.began_at == began_at else BudgetUsage(began_at, until_at)
-    )
+    use = use if use is not None and use.began_at == began_at else BudgetUsage(began_at, until_at)
+    return BudgetInfo.of(row, key, use, _find_unknown_name(store, row.rule))
+
+
+def _find_unknown_name(store: Store, rule: BudgetRule) -> str:
+    """Describe a queue or a unit of this budget that the store does not know, and that may be mistyped. Otherwise "".
+
+    It is not refused, because a budget is best set before its first job runs.
+    """
+    now = store.now()
+    costs = store.insights.spent(CostFilter(step_us=DAY, since=now - KNOWN_FOR_US, until=now + DAY, by=("queue",)))
+    if unseen := {rule.queue, *rule.closes} - {"", *(row.queue for row in costs)}:
+        unseen -= {queue.name for queue in store.insights.queues(cap=1)}
+    if unseen:
+        return f"no job or cost is known in queue {', '.join(sorted(unseen))}; check the name"
+    units = {row.unit for row in costs}
+    is_usual = rule.unit == TOKENS or (rule.unit == "USD" and not any(map(is_money, units)))
+    return "" if rule.unit in units or is_usual else f"no job has reported a cost in {rule.unit}; check the unit"
 
 
 def _updated_rule(store: Store, params: SetBudget) -> BudgetRule:

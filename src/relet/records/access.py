@@ -87,6 +87,8 @@ class KeyReport(Record, frozen=True):
     rewritten: int
     """The number of values that a key rotation has re-encrypted."""
     left: int
-    """The number of values that are not encrypted with the current key."""
+    """The number of values that are not encrypted with the current key. Each entry of `unchecked` counts as one."""
     next: str | None
     """The cursor to pass as `after` to count the remaining values, or null if all have been counted."""
+    unchecked: tuple[RedactedText, ...] = ()
+    """Why the outbox and the receipts in an application's database could not be read."""

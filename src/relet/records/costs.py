@@ -11,7 +11,7 @@ import msgspec
 
 from relet.formats.moment import from_at
 from relet.records.record import Amount, Record, RedactedText
-from relet.rules.costs.budget import BudgetUsage
+from relet.rules.costs.budget import BudgetUsage, missing_price_text
 from relet.rules.costs.costs import decimal_of
 from relet.store.port.metrics import BudgetRow, CostRow
 
@@ -142,14 +142,20 @@ class BudgetInfo(Record, frozen=True):
     warned: bool = False
     exceeded: bool = False
     lifted: bool = False
+    warning: str = ""
+    """Why the budget cannot count the spending: a model without a price, or an unknown queue or unit. Otherwise empty."""
 
     @classmethod
-    def of(cls, row: BudgetRow, key: str, use: BudgetUsage) -> BudgetInfo:
+    def of(cls, row: BudgetRow, key: str, use: BudgetUsage, warning: str = "") -> BudgetInfo:
         """Build the record from a budget's row and its spending (`use`). `key` is the tenant, or "" for all tenants."""
         rule_fields = msgspec.structs.asdict(row.rule)
         rule_fields["amount"], rule_fields["warn"] = Decimal(row.rule.amount), Decimal(row.rule.warn)
         spent = BudgetUse.of(key, use)
-        return cls._from(row, rule=str(row.rule), **rule_fields, state=spent.state, **msgspec.structs.asdict(spent))
+        if use.unpriced_model is not None:
+            warning = missing_price_text(use.unpriced_model)
+        return cls._from(
+            row, rule=str(row.rule), warning=warning, **rule_fields, state=spent.state, **msgspec.structs.asdict(spent)
+        )
 
     @property
     def use(self) -> BudgetUse:

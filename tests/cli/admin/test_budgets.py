@@ -62,7 +62,8 @@ def test_resume_reports_that_a_budget_still_pauses_the_queue(cli: Cli, shop: Sam
     assert "queue default is still paused by budget claude" in message
     assert "relet budgets lift claude" in message
     assert "resumed" not in message
-    assert "resumed 1 queue" in cli("queues", "resume", "default").err
+    refusal = cli("queues", "resume", "default")
+    assert (refusal.status, "relet budgets lift claude" in refusal.err) == (4, True)
 
 
 def test_resume_reports_that_a_budget_still_pauses_the_limit(cli: Cli, shop: SampleStore) -> None:
@@ -75,7 +76,7 @@ def test_resume_reports_that_a_budget_still_pauses_the_limit(cli: Cli, shop: Sam
         message = cli("limits", "resume", "llm", *key).err
         assert "limit llm is still paused by budget claude" in message
         assert "resumed" not in message
-    assert "resumed" in cli("limits", "resume", "llm", "--key", "").err
+    assert cli("limits", "resume", "llm", "--key", "").status == 4
 
 
 @pytest.mark.usefixtures("shop")

@@ -33,7 +33,7 @@ def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: Samp
         (("resume",), "resumed 2 limits"),
         (("resume",), "nothing was changed: already resumed"),
         (("pause", "--key", "7"), "paused key 7 of 2 limits"),
-        (("forget",), "removed 2 limits"),
+        (("forget",), "reset 2 limits"),
     ):
         ran = cli("limits", argv[0], "stripe", "mailer", *argv[1:], "--json")
         assert said in ran.err

@@ -133,7 +133,7 @@ def test_concurrency_and_rate_limits_of_a_queue_can_be_set_shown_changed_and_rem
     assert shown["limit"] == "5 at once, 2 per worker"
     assert "0 of 5 at once" in cli("queues", "ls").out
     assert cli("queues", "unlimit", "lead", "--json").json["queues"][0]["limit"] is None
-    assert "no limit applies until a worker starts" in cli("queues", "unlimit", "lead", "--forget").err
+    assert "reset the limits of 1 queue" in cli("queues", "unlimit", "lead", "--forget").err
 
 
 def test_invalid_concurrency_or_rate_limit_is_rejected(cli: Cli) -> None:

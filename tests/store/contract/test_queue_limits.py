@@ -294,7 +294,7 @@ def test_limit_set_by_an_operator_overrides_the_limit_defined_in_code(store: Sto
     assert store.declare_queue_limits(six, "app") == 0, "an operator has set the queue to unlimited"
     assert store.forget_queue_limit("default")
     assert not store.forget_queue_limit("default")
-    assert store.declare_queue_limits(six, "app") == 1
+    assert bed.rows("select concurrency, origin from relet.limit_rule") == [(6, "code")]
 
 
 def test_polling_a_paused_queue_does_not_use_up_its_rate_limit(store: Store, bed: Bed):

@@ -267,3 +267,21 @@ def test_two_phase_commit_needs_the_documented_setting(server: PostgresServer):
         connection.tpc_commit()
 
         assert job.state == "ready"
+
+
+def test_doctor_names_a_prepared_transaction_that_blocks_vacuum(
+    server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("relet.operations.doctor.engine.OLD_SNAPSHOT_TRANSACTIONS", 10)
+    url = new_store_on(server)
+    with psycopg.connect(url, autocommit=True) as raw, psycopg.connect(url) as innocent:
+        raw.execute("begin; select pg_current_xact_id(); prepare transaction 'ann''s'")
+        for _ in range(20):
+            raw.execute("select pg_current_xact_id()")
+        innocent.execute("set transaction isolation level repeatable read; select 1")
+
+        (finding,) = findings(url, "transactions")
+        raw.execute(finding.next.partition(": ")[2].encode())
+
+    assert "the prepared transaction" in finding.found
+    assert findings(url, "transactions") == []

@@ -380,9 +380,9 @@ def test_worker_sees_the_connections_and_the_old_snapshot_of_another_role(url: s
             raw.execute("select pg_current_xact_id()")
         facts = store.insights.health()
 
-        pid, role, age = facts["oldest_snapshot"]
-        assert (pid, role) == (report.info.backend_pid, analyst)
-        assert age >= 20
+        blocker = facts["vacuum_blocker"]
+        assert (blocker.pid, blocker.role) == (report.info.backend_pid, analyst)
+        assert blocker.transactions >= 20
         assert facts["connections"] >= 3
 
 

@@ -126,10 +126,11 @@ def use_up_budget(app: App, **covers: Any) -> None:
 
 
 @pytest.mark.parametrize("on_exceeded", ["pause", "reject"])
-def test_resume_of_a_queue_that_a_budget_stopped_has_no_undo(app: App, open_site: TestClient, on_exceeded: str):
+def test_resume_of_a_queue_that_a_budget_stopped_is_refused(app: App, open_site: TestClient, on_exceeded: str):
     use_up_budget(app, queue="default", on_exceeded=on_exceeded)
     page = submit_form(open_site, "queues.resume", name="default", sure="yes").text
-    assert "Queue default resumed" in page
+    assert "relet budgets lift claude" in page
+    assert app.queues["default"].status().state != "open"
     assert 'name="undoing"' not in page
 
 

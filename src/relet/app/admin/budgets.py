@@ -37,9 +37,9 @@ class Budget(Handle):
         run_operation(self._app, budgets.change, by, name=self.name, amount=amount, **given)
 
     def forget(self, *, by: str = "") -> bool:
-        """Delete this budget, so that the jobs that it holds back can start. Returns False if there was no such budget.
+        """Go back to the budget that your code declares, or delete the budget if the code declares none.
 
-        If your code declares the budget with `app.budget`, the next worker that starts creates it again.
+        Returns False if there was no such budget, or if it was already the code's.
         """
         try:
             return bool(run_and_count(self._app, budgets.forget, by, name=self.name))

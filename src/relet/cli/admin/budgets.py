@@ -27,7 +27,7 @@ def configure(parser: Parser) -> None:
     change = subcommands.add("set", "change or create a budget; omitted options stay as they are", run_set)
     lift = subcommands.add("lift", "let jobs run again for the rest of an exceeded budget's period", run_lift)
     lift.add_argument("--key", default="", metavar="KEY", help="the tenant, for a budget with --per tenant")
-    forget = subcommands.add("forget", "remove a budget until a worker starts whose code declares it", run_forget)
+    forget = subcommands.add("forget", "go back to the budget in the code, or else remove it", run_forget)
     for subparser in (show, change, lift, forget):
         subparser.add_argument("name", help="name of a budget")
     _configure_set(change)
@@ -49,6 +49,9 @@ def _configure_set(parser: Parser) -> None:
 def run_ls(host: CommandHost, _args: Namespace, out: Output) -> None:
     rows = host.perform(budgets.ls).budgets
     out.records("budgets", rows, _columns(host.now), "no budgets yet: no worker has declared one, and none was set")
+    for budget in rows:
+        if budget.warning:
+            out.info(f"budget {budget.name}: {budget.warning}")
 
 
 def _columns(now: int) -> list[Column]:
@@ -93,11 +96,16 @@ def _detail_lines(out: Output, details: ShownBudget, now: int) -> Iterator[str]:
             ("closes", f"{_blocked_targets(budget)} ({budget.on_exceeded})"),
             ("warns at", f"{budget.warn * 100:f} %"),
             ("spent", "" if budget.per else f"{_spent(budget)}, {budget.state}"),
+            ("warning", budget.warning),
             ("ends", f"{clock(budget.until)} ({ago(budget.until, now)})"),
             ("changed", f"{clock(budget.changed_at)} by {budget.changed_by} ({budget.origin})"),
         ]
     )
-    yield from out.section("tenants", [f"{tenant.key}  {_spent(tenant)}, {tenant.state}" for tenant in details.keys])
+    yield from out.section("tenants", [_tenant_line(tenant) for tenant in details.keys])
+
+
+def _tenant_line(tenant: BudgetInfo) -> str:
+    return ", ".join(filter(None, (f"{tenant.key}  {_spent(tenant)}", tenant.state, tenant.warning)))
 
 
 def run_set(host: CommandHost, args: Namespace, out: Output) -> None:
@@ -119,4 +127,5 @@ def run_lift(host: CommandHost, args: Namespace, out: Output) -> None:
 
 def run_forget(host: CommandHost, args: Namespace, out: Output) -> None:
     host.perform(budgets.forget, name=args.name)
-    out.info(f"removed budget {args.name}")
+    kept = host.store.insights.budget(args.name)
+    out.info(f"removed budget {args.name}" if kept is None else f"budget {args.name} is {kept.rule}, as in the code")

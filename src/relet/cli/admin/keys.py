@@ -37,15 +37,18 @@ def run_rotate(host: CommandHost, args: Namespace, out: Output) -> int:
     report = host.perform_with_progress(keys.rotate, _Progress(out, host.clock), force=args.force)
     _print_report(out, report)
     out.info(f"{plural(report.rewritten, 'value')} re-encrypted, {report.left:,} left")
-    if report.left:
+    if report.left > len(report.unchecked):
         out.info(
-            "keep the old keys: a key is missing here, a process still writes with an old key, or values are damaged"
+            "keep the old keys: a key is missing here, a process still writes with an old key, a worker of 0.9.0 "
+            "still needs the secrets of webhooks in plain text, or values are damaged"
         )
     return Exit.UNHEALTHY if report.left else Exit.OK
 
 
 def _print_report(out: Output, report: KeyReport) -> None:
     out.record(report, lambda: [out.safe_line(_key_line(key)) for key in report.keys])
+    for reason in report.unchecked:
+        out.info(reason)
 
 
 def _key_line(key: EncryptionKey) -> str:

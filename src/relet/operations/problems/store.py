@@ -69,17 +69,33 @@ def blocked_vacuum(snapshot: Snapshot) -> Problems:
         return
     if blocker.open_us is not None and blocker.open_us < OUTLASTED_US:
         return  # Its snapshot has inherited the age of a transaction that has just ended.
-    session = describe_session(blocker)
-    holder = f"a transaction on the standby behind {session}" if blocker.is_standby else session
+    holder, advice = describe_vacuum_blocker(blocker)
     what = f"jobs are getting slower, because {holder} has held back vacuum during at least {blocker.runs:,} runs"
-    advice = (
-        "find it in the standby's pg_stat_activity, and end it unless you need it"
-        if blocker.is_standby
-        else f"unless it is a backup or other work that you need, end it: select pg_terminate_backend({blocker.pid})"
-    )
     # Runs are counted by the minute, so they can seem to have begun before the transaction.
     since_at = max(blocker.since_at, snapshot.now - blocker.open_us) if blocker.open_us else blocker.since_at
     yield Problem(Kind.VACUUM_BLOCKED, "", "warning", what, advice, since_at, "/health", quiet=True, advisory=True)
+
+
+def describe_vacuum_blocker(blocker: VacuumBlocker) -> tuple[str, str]:
+    """Name what holds back vacuum, and say how to end it."""
+    literal = "'" + blocker.name.replace("'", "''") + "'"
+    match blocker.kind:
+        case "session":
+            advice = (
+                f"unless it is a backup or other work that you need, end it: select pg_terminate_backend({blocker.pid})"
+            )
+            return describe_session(blocker), advice
+        case "standby":
+            advice = "find it in the standby's pg_stat_activity, and end it unless you need it"
+            return f"a transaction on the standby behind {describe_session(blocker)}", advice
+        case "prepared":
+            advice = (
+                f"if its transaction manager will not finish it, run this in its database: rollback prepared {literal}"
+            )
+            return f"the prepared transaction {literal}", advice
+        case "slot":
+            advice = f"unless its standby will return, drop it: select pg_drop_replication_slot({literal})"
+            return f"the unused replication slot {literal}", advice
 
 
 def describe_session(session: TableLock | VacuumBlocker) -> str:

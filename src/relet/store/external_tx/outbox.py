@@ -14,12 +14,14 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from relet.errors import UsageError
+from relet.formats.envelope import missing_key_error
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
 from relet.store.external_tx import receipts
 from relet.store.external_tx.application import ApplicationDatabase, Sql, atomic_transaction, listed, storable_json
 from relet.store.external_tx.background import BackgroundConnector, DatabaseSilent
 from relet.store.external_tx.connection import ExternalConnection
+from relet.store.external_tx.encryption import is_marked
 from relet.store.external_tx.session_settings import switched
 from relet.store.external_tx.transactions import MakeScript, Transactions, kind_of
 from relet.store.port.flows import NewEvent
@@ -126,6 +128,8 @@ class OutboxTransactions(Transactions):
         super().__init__(url, clock, open_store, keys)
         self._databases = databases
         self._ids = Ids(clock)
+        self._unencrypted: set[ApplicationDatabase] = set()
+        """The databases in which this process, having no keys, has found that it may write plain text."""
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         if self._put(tx, OutboxEntry(list(jobs), list(batches))):
@@ -180,6 +184,10 @@ class OutboxTransactions(Transactions):
                 "so a duplicate is found only after the commit. Nothing was enqueued. Use on_conflict='existing', or "
                 "enqueue outside the transaction."
             )
+        if not self._keys and database not in self._unencrypted:
+            if is_marked(database):
+                raise missing_key_error()
+            self._unencrypted.add(database)
         body = storable_json(msgspec.json.encode(entry).decode(), self._keys)
         try:
             sql.run(

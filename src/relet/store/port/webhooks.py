@@ -56,6 +56,8 @@ class DeliveryRow(msgspec.Struct, frozen=True):
     delivered_at: int | None
     state: str
     """The status: pending, delivered, failed (the sending job is dead) or dropped (the sending job was cancelled)."""
+    is_orphaned: int = 0
+    """1 if the message's webhook was deleted, and another one has taken its name."""
 
 
 class DeliveryAttemptRow(msgspec.Struct, frozen=True):

@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from relet.errors import Contended
+from contextlib import suppress
+
+from relet.errors import Contended, StoreError
 from relet.runtime.clock import SECOND, SystemClock, jitter, pause
 from relet.store.db.floor import refuse_old_workers
 from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_postgres
-from relet.store.db.tables import VERSION_TABLE, Inventory, Report, check, checked_version, pending
+from relet.store.db.tables import (
+    VERSION_TABLE,
+    Inventory,
+    Report,
+    check,
+    checked_version,
+    pending,
+    table_names,
+    view_names,
+)
 from relet.store.postgres.connection import DeadlineConnection
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 
@@ -71,6 +82,7 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
     while True:
         try:
             if not _run_next_step(db, report):
+                _close_to_public_roles(db)
                 return done
             done += 1
             deadline = clock.steady() + RETRY_TIMEOUT_US
@@ -82,6 +94,14 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
                     "backup, a vacuum or another migration. When that has ended, continue with: relet migrate"
                 ) from error
             pause(rng.uniform(*_PAUSE_US))
+
+
+def _close_to_public_roles(db: PostgresDbConnection) -> None:
+    """Revoke what Supabase's default privileges have granted. `relet doctor` reports what could not be revoked."""
+    tables = ",".join(table_names("postgres") | view_names("postgres"))
+    with suppress(StoreError), db.write() as tx:
+        for (revoke,) in tx.all("public_roles_revokes", schema=db.address.schema, tables=tables):
+            tx.connection.execute(revoke.encode())
 
 
 def _create_schema(connection: DeadlineConnection, schema: str) -> None:

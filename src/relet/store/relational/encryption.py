@@ -17,7 +17,8 @@ from relet.job.job import options_of
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, run_script
-from relet.store.db.secret_columns import JOB, TABLES, SecretColumn, Table
+from relet.store.db.floor import workers_older_than
+from relet.store.db.secret_columns import JOB, TABLES, WEBHOOK_SECRETS, SecretColumn, Table
 from relet.store.port.encryption import Scanned
 from relet.store.port.page import LAST_ID, page_size
 
@@ -38,15 +39,37 @@ class EncryptionMethods(StoreMethods):
     """
 
     def use_keys(self, setting: str) -> None:
-        """Use the keys from the `keys` setting from now on. Raises SettingsError if they cannot be loaded."""
-        from relet.store.db.cipher import Cipher
+        """Use the keys from the `keys` setting from now on. Raises SettingsError if they cannot be loaded.
 
-        self._db.cipher = Cipher(setting)
+        If the setting is empty and the store is encrypted, this connection refuses to write values.
+        """
+        if setting or self.is_encrypted():
+            from relet.store.db.cipher import Cipher
+
+            self._db.cipher = Cipher(setting)
+
+    def is_encrypted(self) -> bool:
+        """Return whether a worker or a rotation has used a key, and no rotation has turned encryption off since."""
+        return bool(self._read_rows("encryption_marks")[0][0])
+
+    def set_encrypted(self, *, is_encrypted: bool) -> None:
+        """Record whether the store refuses values from a process without keys."""
+        self._write_one("encryption_mark" if is_encrypted else "encryption_unmark")
+
+    def has_seen_outbox(self) -> bool:
+        """Return whether `record_outbox` was ever called."""
+        return bool(self._read_rows("encryption_marks")[0][1])
+
+    def record_outbox(self) -> None:
+        """Record that the application keeps an outbox and receipts, which a rotation has to cover."""
+        if not self.has_seen_outbox():
+            self._write_one("outbox_mark_seen")
 
     @property
     def encryption(self) -> Cipher | None:
         """The encryption state of this connection, or None if no keys are set."""
-        return self._db.cipher
+        cipher = self._db.cipher
+        return None if cipher is None or cipher.keys.is_empty else cipher
 
     @retry_transient
     def scan_values(self, after: str, *, rotate: bool) -> Scanned:
@@ -60,7 +83,7 @@ class EncryptionMethods(StoreMethods):
         """
         table_index, start = _decode_cursor(after) if after else (0, TABLES[0].least_key)
         table = TABLES[table_index]
-        cipher = self._db.cipher
+        cipher = self.encryption
         with self._db.read() as tx:
             found = tx.each(f"stored_{table.name}", [{**start, "limit": SCAN_PAGE_SIZE}])
         sizes = accumulate(sum(len(value.encode()) for value in row if isinstance(value, str)) for row in found)
@@ -123,6 +146,11 @@ def _decode_cursor(after: str) -> tuple[int, dict[str, Any]]:
     )
 
 
+def may_encrypt_webhook_secrets(tx: Tx) -> bool:
+    """Return whether every live worker can read encrypted signing secrets, which those of 0.9.0 cannot."""
+    return not workers_older_than(tx, (0, 10))
+
+
 def _is_stale(cipher: Cipher, secret: str) -> bool:
     """Return whether a value can be read but is not encrypted with the current key."""
     return key_of(secret) != cipher.current and key_of(cipher.keys.decrypt(secret)) is None
@@ -135,6 +163,8 @@ def _rotate(tx: Tx, cipher: Cipher, table: Table, stale: Sequence[_Value]) -> li
     rotated: list[_Value] = []
     for column in table.columns:
         values = [value for value in stale if value.column is column]
+        if column is WEBHOOK_SECRETS and not may_encrypt_webhook_secrets(tx):
+            values = [value for value in values if key_of(value.secret)]
         rows = [
             {**value.row, "old": value.stored, "new": column.map_secret(value.stored, reencrypt)} for value in values
         ]

@@ -10,7 +10,7 @@ select b.name, b.rule, b.origin, b.changed_by, b.changed_at from relet.budget b
 where :budget = '' or b.name = :budget order by b.name;
 
 -- name: budget_get
-select b.rule, b.origin from relet.budget b where b.name = :budget;
+select b.rule, b.origin, b.declared from relet.budget b where b.name = :budget;
 
 -- name: budget_lock_shared
 -- Return the rule of a budget that is being charged, and lock it against changes until the commit.
@@ -18,12 +18,18 @@ select b.name, b.rule from relet.budget b where b.name = :budget for key share;
 
 -- name: budget_lock_all
 -- Lock and return all budgets. Changing one budget can close or reopen queues that other budgets close too.
-select b.name, b.rule, b.origin from relet.budget b order by b.name for update;
+select b.name, b.rule, b.origin, b.declared from relet.budget b order by b.name for update;
 
 -- name: budget_put
+-- Create or replace a budget. A rule from the code that is replaced is kept in `declared`.
 insert into relet.budget (name, rule, origin, changed_by, changed_at) values (:budget, :rule, :origin, :by, relet.now_us())
 on conflict (name) do update
-set rule = excluded.rule, origin = excluded.origin, changed_by = excluded.changed_by, changed_at = excluded.changed_at;
+set rule = excluded.rule, origin = excluded.origin, changed_by = excluded.changed_by, changed_at = excluded.changed_at,
+    declared = case when relet.budget.origin = 'code' then relet.budget.rule else relet.budget.declared end;
+
+-- name: budget_keep_declared
+-- Store the code's rule beside an operator's.
+update relet.budget set declared = :declared where name = :budget;
 
 -- name: budget_delete
 delete from relet.budget where name = :budget;
@@ -32,9 +38,22 @@ delete from relet.budget where name = :budget;
 -- Delete all usage rows of a budget.
 delete from relet.budget_use where budget = :budget;
 
--- name: budget_reset_alerts
--- Reset a budget's warning, exhaustion and pending alert, but keep the amounts spent.
-update relet.budget_use set warned_at = null, exceeded_at = null, lifted_at = null, untold = null where budget = :budget;
+-- name: budget_usage_all
+-- Return the usage of a budget in the current window, for all keys.
+select u.key, u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at, u.unpriced_model
+from relet.budget_use u where u.budget = :budget and u.until_at > relet.now_us();
+
+-- name: budget_unpriced
+-- Return the models whose missing price has stopped a budget's jobs.
+select distinct u.unpriced_model from relet.budget_use u
+where u.budget = :budget and u.unpriced_model is not null and u.until_at > relet.now_us();
+
+-- name: budget_spending
+-- Sum the costs in one unit since a time (primary key). The fractional part is split as in `insight_spent`.
+select s.queue, s.task, s.model, s.tenant,
+       cast(sum(s.whole) as bigint), cast(sum(s.part / 1000000) as bigint), cast(sum(s.part % 1000000) as bigint)
+from relet.spend s where s.step_us = :step_us and s.at >= :least_at and s.unit = :unit
+group by 1, 2, 3, 4;
 
 -- name: budget_closed
 -- Return the keys for which a budget is exhausted in the current window and has not been lifted.
@@ -58,7 +77,7 @@ on conflict do nothing;
 
 -- name: budget_usage_lock
 -- Lock and return the usage of a budget and key.
-select u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at
+select u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at, u.unpriced_model
 from relet.budget_use u where u.budget = :budget and u.key = :key
 for update;
 
@@ -67,7 +86,7 @@ for update;
 update relet.budget_use
 set untold = coalesce(:untold, case when began_at = :began_at then untold end),
     began_at = :began_at, until_at = :until_at, whole = :whole, part = :part,
-    warned_at = :warned_at, exceeded_at = :exceeded_at, lifted_at = :lifted_at
+    warned_at = :warned_at, exceeded_at = :exceeded_at, lifted_at = :lifted_at, unpriced_model = :unpriced_model
 where budget = :budget and key = :key;
 
 -- name: budget_pause_queue
@@ -92,21 +111,21 @@ where relet.queue.closed_at is null or relet.queue.reopen_at < excluded.reopen_a
 -- name: budget_take_alerts
 -- Return the usage rows with a pending alert and clear the mark, so that each alert is sent once (index budget_untold).
 update relet.budget_use set untold = null where untold is not null
-returning budget, key, began_at, until_at, whole, part, warned_at, exceeded_at, lifted_at;
+returning budget, key, began_at, until_at, whole, part, warned_at, exceeded_at, lifted_at, unpriced_model;
 
 -- name: budget_usage_get
-select u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at
+select u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at, u.unpriced_model
 from relet.budget_use u where u.budget = :budget and u.key = :key;
 
 -- name: budget_uses
 -- Return a page of a budget's usage rows, starting after a key (primary key).
-select u.key, u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at
+select u.key, u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at, u.unpriced_model
 from relet.budget_use u where u.budget = :budget and u.key > :key_behind
 order by u.key limit :limit;
 
 -- name: budget_first
 -- Return the first page of a budget's usage rows.
-select u.key, u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at
+select u.key, u.began_at, u.until_at, u.whole, u.part, u.warned_at, u.exceeded_at, u.lifted_at, u.unpriced_model
 from relet.budget_use u where u.budget = :budget
 order by u.key limit :limit;
 

@@ -126,7 +126,7 @@ class Deliveries:
         if row is None:
             raise Cancel("the webhook message has been deleted from the database, so it cannot be sent")
         hook = store.insights.webhook(row.webhook) if row.webhook else None
-        if row.webhook and hook is None:
+        if row.webhook and (hook is None or row.is_orphaned):
             raise Cancel(f"the message was not sent, because webhook {row.webhook} was deleted")
         if hook is not None and not hook.active:
             raise Cancel(f"the message was not sent, because webhook {row.webhook} is disabled")
@@ -138,6 +138,9 @@ class Deliveries:
         secrets = (
             ((Secret(default_secret),) if default_secret else ()) if hook is None else live_secrets(hook.secrets, now)
         )
+        if (cipher := store.encryption) is not None:
+            secrets = tuple(Secret(cipher.keys.decrypt(secret.text), secret.until) for secret in secrets)
+        _snooze_if_encrypted(*(secret.text for secret in secrets))
         return PreparedMessage(row, row.url if hook is None else hook.definition.url, secrets, now)
 
     def _with_body(self, store: Store, row: DeliveryRow, body_format: Format) -> DeliveryRow:
