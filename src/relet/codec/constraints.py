@@ -37,7 +37,7 @@ class Constraints:
             except ValueError as error:
                 first = cast("Any", error).errors(include_input=False)[0]
                 path = ".".join(filter(None, (name, *map(str, first["loc"][1:]))))
-                refuse(subject, path, first["msg"][:1].lower() + first["msg"][1:], consequence=consequence)
+                refuse(subject, path, first["msg"], consequence=consequence)
 
 
 def whole_hint(parameter: Parameter) -> Any:

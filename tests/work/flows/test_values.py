@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Annotated, Any
 
 import pytest
-from pydantic import Field, PositiveInt, StringConstraints
+from pydantic import Base64Bytes, Field, PositiveInt, StringConstraints
 
 from relet import App, Flow
 from relet.errors import PayloadError
@@ -51,6 +51,14 @@ def test_argument_that_breaks_a_constraint_is_refused(app: App, t: Harness, hint
     take.enqueue(valid)
     t.run_until_idle()
     assert received == [valid]
+
+
+@one_engine
+def test_mark_that_only_converts_input_refuses_nothing(app: App, t: Harness):
+    received: list[Any] = []
+    declare(app, Base64Bytes, received).enqueue(b"hello")
+    t.run_until_idle()
+    assert received == [b"hello"]
 
 
 def test_stored_job_runs_only_if_it_meets_the_constraint(app: App, t: Harness):
