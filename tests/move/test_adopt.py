@@ -386,6 +386,28 @@ def test_nothing_lost_holds_no_flow_and_asks_before_it_ends_earlier_holds(cli: C
     assert not has_holds()
 
 
+@pytest.mark.slow
+def test_held_wait_times_out_when_the_command_ends_the_holds(cli: Cli, copy: str):
+    with App(copy) as app:
+        charge = app.task(name="charge")(lambda: 1)
+        refund = app.task(name="refund")(lambda payment: payment)
+
+        @app.task(name="checkout")
+        def checkout(flow: Flow) -> bool:
+            flow.step(charge.call(), name="charge", undo=refund)
+            return bool(flow.wait_for("approved", bool, timeout="100ms"))
+
+        cli("adopt", "--url", copy)
+        job = checkout.enqueue()
+        cli("adopt", "--url", copy)  # A snapshot is adopted in the same way as a recognized copy.
+        with app.worker():
+            until(lambda: "flow_held" in [problem.kind for problem in app.status().problems], 45, 0.1)
+
+            assert cli("adopt", "--nothing-lost", "--yes", "--url", copy, "--json").json["released_waits"] == 1
+
+            assert job.result("45s") is False
+
+
 # ── relet restore ──
 
 

@@ -273,6 +273,22 @@ def test_cluster_is_copied_by_detaching_its_backup(cli: Cli, tmp_path_factory: p
     assert Path("mailed").exists()
 
 
+@pytest.mark.system
+@pytest.mark.usefixtures("etcd")
+def test_backup_of_a_cluster_runs_nothing_until_it_is_adopted(cli: Cli, tmp_path_factory: pytest.TempPathFactory):
+    with LocalCluster(tmp_path_factory.mktemp("production")) as production:
+        add_job(production.url(1))
+        backup = Path(cli("backup", "backups", "--url", production.url(1), "--json").json["file"]).absolute()
+    Path("tasks.py").write_text(TASKS)
+
+    with LocalCluster(tmp_path_factory.mktemp("restored"), source=backup) as restored:
+        folder = Folder(Path.cwd(), RELET_URL=restored.url(1))
+        folder.python("-m", "relet", "worker", "--burst", status=Exit.REFUSED)
+        assert cli("adopt", "--url", restored.url(1)).status == Exit.OK
+        folder.python("-m", "relet", "worker", "--burst")
+    assert Path("mailed").exists()
+
+
 def test_detach_is_no_operation_that_http_or_mcp_could_offer():
     assert not [name for name in BY_NAME if "detach" in name]
 

@@ -62,6 +62,9 @@ def _sqlite_text(file: Path) -> str:
 
 
 def _postgres_text(server: PostgresServer, url: str) -> str:
+    # The dump stands for a store that is upgraded in place, so it must not be recognized as a copy.
+    forget_home = "update relet.origin set marker_id = null, database_id = null"
+    subprocess.run([server.binaries / "psql", url, "-c", forget_home], check=True, capture_output=True)
     dump = [str(server.binaries / "pg_dump"), "--no-owner", "--inserts", "--schema=relet", url]
     text = subprocess.run(dump, check=True, capture_output=True, text=True).stdout
     # Drop the lines that only psql understands, and the settings that older servers do not know.
