@@ -231,7 +231,7 @@ def test_dashboard_asks_before_it_lifts_a_protection(shop: BusyShop):
     with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
         csrf = re.findall(r'name="csrf" value="(.*?)"', site.get("/admin/workers").text)[0]
         for action, name, warning in (
-            ("queues.resume", "ai", "switches budget llm off"),
+            ("queues.resume", "ai", "relet budgets lift llm"),
             ("budgets.lift", "llm", "switches budget llm off"),
             ("breakers.close", "stripe", "even if the service is still failing"),
         ):

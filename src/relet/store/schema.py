@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from relet.formats.envelope import PLAIN
 from relet.store.db.tables import Report, SchemaStep, newest, pending
 from relet.store.open import is_cluster, is_postgres, open_store, require_psycopg
 
@@ -60,7 +61,7 @@ def bring_up_to_date(url: str, report: Report | None = None) -> int:
 
         return maintenance.migrate(config.locate(url), report)
     missing = read_schema_state(url).pending
-    open_store(url).close()  # Opening a SQLite file migrates it.
+    open_store(url, keys=PLAIN).close()  # Opening a SQLite file migrates it, which needs no key.
     for step in missing:
         if report:
             report(step)

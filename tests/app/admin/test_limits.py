@@ -96,7 +96,7 @@ def test_limit_can_be_paused_changed_and_removed_while_workers_run(app: App, tmp
         (key,) = mail.keys()
         assert key.used == (1,)
         assert mail.forget()
-        assert mail.status().rule == ""
+        assert mail.status().rule == "3 at once"
 
 
 def test_job_that_pauses_a_per_tenant_limit_pauses_only_its_own_tenant(app: App, tmp_path: Path) -> None:
