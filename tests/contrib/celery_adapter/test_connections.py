@@ -150,7 +150,7 @@ def test_beat_and_worker_wait_for_the_store(tmp_path, own_pg, url):
         own_pg.stop(immediate=True)
         beat = ("-m", "celery", "-A", "shop", "beat", "--scheduler", "celery.beat:Scheduler")
         with shop.folder().running(*beat), shop.worker():
-            until(lambda: "beat: Connection error" in shop.log(0) and "Cannot connect to relet://" in shop.log(1))
+            until(lambda: "Beat sends nothing" in shop.log(0) and "Cannot connect to relet://" in shop.log(1))
             own_pg.start()
 
             until(lambda: [job.task for job in shop.relet.jobs.list(state="succeeded")] == ["shop.process"])
