@@ -6,7 +6,6 @@ import pytest
 
 from relet import App
 from relet.errors import SettingsError
-from relet.settings import Settings
 from tests.atomic.orms import SqlalchemyShop
 
 OLD, NEW = "o" * 43, "n" * 43
@@ -14,8 +13,12 @@ RECEIPT = "insert into jobs_receipt values ('r', '', 'job', 0, 1, '\"4242\"')"
 
 
 @pytest.fixture
-def app_with(tmp_path):
-    return lambda keys: App(settings=Settings.load({"url": f"sqlite:///{tmp_path}/jobs.db", "keys": keys}, env={}))
+def app_with(tmp_path, monkeypatch):
+    def make(keys):
+        monkeypatch.setenv("RELET_KEYS", keys)
+        return App(f"sqlite:///{tmp_path}/jobs.db")
+
+    return make
 
 
 def start_relay(shop):
