@@ -86,11 +86,9 @@ export interface WorkerOptions extends ConnectionOptions {
 /**
  * Runs the jobs of `tasks` until the worker is shut down, or stopped by the server.
  *
- * A task that is a plain `Handler` runs with any arguments, and so ignores those that it does not know.
- *
  * The worker waits out outages, and rejects with a `ReletError` only if Relet refuses it, as for a revoked token.
  */
-export function work(name: string, tasks: Record<string, Task | Handler>, options?: WorkerOptions): Promise<void>;
+export function work(name: string, tasks: Record<string, Task>, options?: WorkerOptions): Promise<void>;
 
 /** The job's options have the meanings of `task.options(…)` in Python. */
 export interface EnqueueOptions extends ConnectionOptions {

@@ -204,7 +204,7 @@ class Worker {
     });
     this.#runs.set(key, run);
     const { handler, params } = this.#tasks.get(job.task);
-    const unknown = params && findUnknown(job.args, params, new Set(job.unchecked));
+    const unknown = findUnknown(job.args, params, new Set(job.unchecked));
     if (unknown) return run.leaveToNewerCode(unknown);
     // Tasks start after the lease timers are set, because a task may block the event loop for a while.
     queueMicrotask(() => run.execute(handler));
@@ -354,11 +354,13 @@ class Outbox {
 
 // ── Arguments that a task does not know ──
 
-/** Returns a task's function, and its `params` as a tree of Maps by name. A plain function has no `params`. */
+/** Returns a task's function, and its `params` as a tree of Maps by name. */
 function parseTask(task, definition) {
-  if (typeof definition === "function") return { handler: definition };
   if (typeof definition?.run !== "function" || !Array.isArray(definition.params)) {
-    throw new TypeError(`The task ${task} must be a function, or an object with a list params and a function run.`);
+    throw new TypeError(
+      `The task ${task} must list its arguments, so that it never runs with one that it would ignore. ` +
+        'Write { params: ["path", "width"], run: yourFunction }.',
+    );
   }
   const params = new Map();
   for (const path of definition.params) {

@@ -39,7 +39,8 @@ async function runJobs(t, handler, { args = ["{}"], intercept = () => {}, fields
     const rest = { cursor: "c", leases, go: reports.length < args.length ? null : "stop", ...fields(request) };
     return [200, `{"jobs":[${jobs}],${JSON.stringify(rest).slice(1)}`];
   });
-  await work("w", { t: handler }, { server, log: () => {}, ...options });
+  const task = typeof handler === "function" ? { params: ["*"], run: handler } : handler;
+  await work("w", { t: task }, { server, log: () => {}, ...options });
   return reports;
 }
 
@@ -291,7 +292,7 @@ test("arguments and the results of parents arrive unchanged", async (t) => {
 
 test("invalid params are refused when the worker starts", async () => {
   const run = () => {};
-  const tasks = [{ run }, { params: [] }, ...["a", [1], [""], ["a..b"], ["a[].b"]].map((params) => ({ params, run }))];
+  const tasks = [run, { run }, { params: [] }, ...["a", [1], [""], ["a..b"], ["a[].b"]].map((params) => ({ params, run }))];
   for (const task of tasks) {
     await assert.rejects(work("w", { pay: task }, { signal: AbortSignal.abort() }), /^TypeError: The .*pay must be/);
   }

@@ -126,11 +126,11 @@ def campaign(ctx: Context, days: float = 3) -> int:
     """
     with ctx.transaction() as db:
         unopened = records.unopened(db, before=time.time() - days * 86_400)
-        app.enqueue_many((remind.call(lead) for lead in unopened), tx=db)
+        app.enqueue_many((remind.options(idempotency_key=lead.site).call(lead) for lead in unopened), tx=db)
     return len(unopened)
 
 
-@app.task(name="agency.remind", queue="mail", timeout="1m", unique="{lead.email}")
+@app.task(name="agency.remind", queue="mail", timeout="1m")
 def remind(ctx: Context, lead: Lead) -> None:
     """Send a reminder to the site's owner."""
     message = mail.build_message(lead, ctx.idempotency_key, HOME, reminder=True)

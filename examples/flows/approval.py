@@ -14,7 +14,7 @@ class Decision:
     comment: str = ""
 
 
-@app.task(name="expense.claim", unique="expense:{number}")
+@app.task(name="expense.claim")
 def claim(flow: Flow, number: int, employee: str, cents: int) -> str:
     """Wait up to three days for the manager's decision, then up to three more days for the director's."""
     for approver in ("manager", "director"):

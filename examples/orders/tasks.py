@@ -33,7 +33,7 @@ def _prepare() -> None:
         purchases.create_table(db)
 
 
-@app.task(name="orders.take", queue="orders", unique="{number}")
+@app.task(name="orders.take", queue="orders")
 def take(ctx: Context, number: str, item: str, seconds: float) -> None:
     """Record an order. Its row, its `send` job and this job's success are one commit in the store's database."""
     simulate_work(ctx, f"order {number}: checking stock for a {item}", seconds)
@@ -42,7 +42,7 @@ def take(ctx: Context, number: str, item: str, seconds: float) -> None:
         send.options(tx=db).enqueue(number, item, seconds)
 
 
-@app.task(name="orders.send", queue="orders", unique="{number}")
+@app.task(name="orders.send", queue="orders")
 def send(ctx: Context, number: str, item: str, seconds: float) -> bool:
     """Have the external supplier send an order. The idempotency key identifies the order, and the token the run."""
     supplier.reserve(ctx.idempotency_key, ctx.lease.token)
@@ -61,7 +61,10 @@ def simulate_work(ctx: Context, activity: str, seconds: float, steps: int = 4) -
 def place_orders(count: int, seconds: float) -> dict[str, Job[None]]:
     """Order `count` memory sticks in one transaction. Returns the jobs by order number."""
     numbers = [uuid4().hex[:12] for _ in range(count)]
-    calls = [take.call(number, f"stick of {8 << n % 5} GB", seconds) for n, number in enumerate(numbers)]
-    # Retrying is safe, because the unique key prevents a second job for an order.
+    calls = [
+        take.options(idempotency_key=number).call(number, f"stick of {8 << n % 5} GB", seconds)
+        for n, number in enumerate(numbers)
+    ]
+    # Retrying is safe, because the idempotency key prevents a second job for an order.
     jobs = with_retries(lambda: app.enqueue_many(calls))
     return dict(zip(numbers, jobs, strict=True))

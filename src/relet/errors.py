@@ -7,7 +7,7 @@
     │   └── DefinitionError              the declaration of a task is invalid
     ├── NotFound (LookupError)           no such job, queue, task, worker or dead letter
     ├── Refused                          the object's state does not allow it; nothing was changed
-    │   └── UniqueConflict               another job holds the unique key
+    │   └── UniqueConflict               another job holds the unique key or the idempotency key
     ├── StoreError                       the database failed
     │   ├── StoreUnavailable             it could not be reached; nothing was written
     │   │   └── StoreMoved               `relet move` has closed it; the message names the other store
@@ -99,6 +99,8 @@ class UniqueConflict(Refused):
 
     An enqueue with `on_conflict="raise"` raises this for a duplicate. Other enqueues raise it only if they cannot reuse
     the existing job. For example, the new job must wait for a dependency, but the existing job is already running.
+
+    An enqueue also raises this if its `idempotency_key` was used with other arguments. `holder` is then the first job.
 
     Retrying a dead job or undoing a dead flow also raises this, if another job has taken the unique key meanwhile.
     """

@@ -1,6 +1,7 @@
 """Test when a batch is enqueued, and how batches and their jobs are listed."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 
@@ -72,24 +73,21 @@ def test_batch_callback_can_be_set_to_run_despite_a_cancelled_dependency(app: Ap
 
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(
-    ("adds", "enqueues", "warns"), [(False, True, True), (True, True, False), (False, False, False)]
+    ("adds", "enqueues", "is_refused"), [(False, True, True), (True, True, False), (False, False, False)]
 )
-def test_block_that_ends_empty_after_a_direct_enqueue_warns(
-    app: App, load: Task, caplog: pytest.LogCaptureFixture, monkeypatch, is_async, adds, enqueues, warns
+def test_block_that_ends_empty_after_a_direct_enqueue_is_refused(
+    app: App, load: Task, is_async, adds, enqueues, is_refused
 ) -> None:
-    monkeypatch.setattr("relet.contrib.pytest_plugin.SESSIONS", [])  # Under pytest, the summary gets it instead.
-
     async def fill() -> None:
         async with app.batch() as batch:
             batch.add_many([load.call()] * adds)
             _ = enqueues and await load.aenqueue()
 
     load.enqueue()
-    if is_async:
-        asyncio.run(fill())
-    else:
-        with app.batch() as batch:
-            batch.add_many([load.call()] * adds)
-            _ = enqueues and load.enqueue()
-
-    assert caplog.text.count("Write batch.add(task.call(…))") == warns
+    with pytest.raises(UsageError, match=r"Write batch.add\(task.call") if is_refused else nullcontext():
+        if is_async:
+            asyncio.run(fill())
+        else:
+            with app.batch() as batch:
+                batch.add_many([load.call()] * adds)
+                _ = enqueues and load.enqueue()

@@ -1,5 +1,7 @@
 """Known traps warn, and what people naturally pass works or is refused by name."""
 
+import asyncio
+from contextlib import nullcontext
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -8,7 +10,7 @@ import pytest
 from sqlalchemy import URL, make_url
 
 from relet import App, Context, Flow, Limit, Reject, Routine, Snooze
-from relet.errors import PayloadError, ResultTimeout, UsageError
+from relet.errors import PayloadError, Refused, ResultTimeout, UsageError
 from relet.testing import relet_test
 from tests.store.beds import Bed
 from tests.work.flows.conftest import BedHarness, bed, flows_postgres, postgres_in_ci
@@ -22,28 +24,38 @@ def app() -> App:
 
 
 @pytest.mark.parametrize(
-    ("options", "warnings"),
+    ("options", "is_refused"),
     [
-        ({}, 1),
-        ({"overlap": "queue"}, 1),
-        ({"limits": [Limit("two", concurrency=2)]}, 1),
-        ({"limits": [Limit("one", concurrency=1)]}, 0),
-        ({"overlap": "allow"}, 0),
-        ({"queue": "serial"}, 0),
+        ({}, True),
+        ({"overlap": "queue"}, True),
+        ({"limits": [Limit("two", concurrency=2)]}, True),
+        ({"limits": [Limit("one", concurrency=1)]}, False),
+        ({"overlap": "allow"}, False),
+        ({"queue": "serial"}, False),
     ],
 )
-def test_enqueued_routine_warns_once_if_it_can_overlap(
-    app: App, caplog: pytest.LogCaptureFixture, options: Any, warnings: int
-) -> None:
+def test_call_of_a_routine_with_its_own_arguments_is_refused_if_it_can_overlap(
+    app: App, options: Any, is_refused: bool
+):
     app.queue("serial", concurrency=1)
-    bill = app.routine(name="bill", every="1d", **options)(lambda: None)
+    bill = app.routine(name="bill", every="1d", **options)(lambda month=1: None)
+    calls = [lambda: bill.enqueue(2), bill.options(delay="1h").enqueue, lambda: app.enqueue_many([bill.call()] * 2)]
+    with relet_test(app):
+        for call in calls:
+            with pytest.raises(UsageError, match=r"\['bill'\].trigger") if is_refused else nullcontext():
+                call()
+        assert len(app.jobs.list()) == (0 if is_refused else 4)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_enqueue_of_a_routine_obeys_overlap(app: App, is_async: bool) -> None:
+    bill = app.routine(name="bill", every="1d")(lambda: "billed")
     with relet_test(app) as t:
-        app.routines["bill"].trigger()
-        t.play("1d")
-        assert not caplog.records
-        app.enqueue_many([bill.call(), bill.call()])
-        bill.enqueue()
-    assert caplog.text.count("app.routines['bill'].trigger()") == warnings
+        job = asyncio.run(bill.aenqueue()) if is_async else bill.enqueue()
+        assert t.fire() == []
+        with pytest.raises(Refused, match="its last run has not finished"):
+            bill.enqueue()
+        assert (t.run_until_idle(), job.result()) == (1, "billed")
 
 
 @pytest.mark.parametrize(("rerun", "step", "is_dropped"), [(False, 0, True), (True, 0, False), (False, 1, False)])

@@ -45,14 +45,12 @@ def cents() -> str:
         ({"prec": 6, "traps": [decimal.FloatOperation]}, "prec and traps"),
     ],
 )
-def test_worker_warns_once_of_a_context_that_jobs_lack(
+def test_worker_warns_of_a_context_that_jobs_lack(
     app: App, caplog: pytest.LogCaptureFixture, change: dict[str, Any], names: str
 ) -> None:
     task = app.task(cents)
-    with decimal.localcontext(**change):
-        app.worker()
-        with app.worker():
-            assert task.enqueue().result(WAIT_SECONDS) == "2.66"
+    with decimal.localcontext(**change), app.worker():
+        assert task.enqueue().result(WAIT_SECONDS) == "2.66"
     assert caplog.text.count(f"{WARNING} {names}.") == 1
 
 

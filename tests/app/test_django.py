@@ -20,7 +20,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from relet import App, Task
 from relet.contrib.django import url as url_of
-from relet.errors import JobFailed, NotFound, ReletWarning, SettingsError, UsageError
+from relet.errors import JobFailed, NotFound, SettingsError, UsageError
 from relet.testing import relet_test
 from tests.app.work import work_off
 from tests.support.waiting import until
@@ -135,41 +135,6 @@ def test_django_connection_can_be_passed_explicitly_as_the_transaction_of_an_enq
         add.options(tx=default_connection).enqueue(1)
         add.options(tx=connections["default"]).enqueue(2)
     assert work_off(app) == 2
-
-
-@pytest.mark.slow
-def test_atomic_block_does_not_roll_back_a_job_that_is_stored_in_a_different_database(app: App, tmp_path: Path) -> None:
-    with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
-
-        @elsewhere.task(name="noop")
-        def noop() -> None: ...
-
-        with transaction.atomic(), pytest.warns(ReletWarning, match="cannot join that transaction") as warned:  # noqa: PT031
-            noop.enqueue()
-            noop.enqueue()
-            transaction.set_rollback(True)
-        assert [warning.filename for warning in warned] == [__file__]
-        assert work_off(elsewhere) == 2
-
-
-@pytest.mark.slow
-def test_enqueue_warns_when_it_cannot_join_the_open_django_transaction(
-    app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
-) -> None:
-    with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
-
-        @elsewhere.task(name="noop")
-        def noop() -> None: ...
-
-        recwarn.clear()
-        with transaction.atomic():
-            transaction.on_commit(noop.enqueue)
-        async_to_sync(noop.aenqueue)()
-        assert not recwarn.list
-        with transaction.atomic():
-            async_to_sync(noop.aenqueue)()
-        assert "cannot join that transaction" in str(recwarn.pop(ReletWarning).message)
-        assert len(elsewhere.jobs.list()) == 3
 
 
 class TracingProxy:
@@ -369,7 +334,7 @@ def test_enqueue_on_a_separate_connection_does_not_wait_for_django_to_commit(app
 
 
 @pytest.mark.slow
-def test_uncommitted_writes_of_task_or_hook_are_rolled_back_with_warning(
+def test_uncommitted_writes_of_task_or_hook_are_rolled_back_and_fail_the_job(
     app: App, add: Task[[int], int], caplog: pytest.LogCaptureFixture
 ) -> None:
     @app.task(name="pass_on", retry=1)
@@ -384,11 +349,12 @@ def test_uncommitted_writes_of_task_or_hook_are_rolled_back_with_warning(
         return caplog.text.count("left uncommitted rows or jobs")
 
     app.on_dead()(lambda _letter: add.enqueue(3))
-    *_, last = app.enqueue_many(map(pass_on.call, (1, 2, -1)))
+    forgotten, _, last = app.enqueue_many(map(pass_on.call, (1, 2, -1)))
     without_autocommit()
     with app.worker(slots=1, poll="50ms"):
-        until(lambda: last.state == "dead" and warnings() == 2)
-    assert ([job.args for job in app.jobs.list(task="add")], warnings()) == ([{"n": 2}], 2)
+        until(lambda: last.state == "dead" and warnings() == 3)
+    assert [job.args for job in app.jobs.list(task="add")] == [{"n": 2}]
+    assert (forgotten.state, "transaction.commit()" in forgotten.info().error) == ("dead", True)
 
 
 async def enqueue_in_every_way(app: App, add: Task[[int], int]) -> None:
@@ -490,13 +456,14 @@ def test_enqueue_joins_the_atomic_block_even_if_django_spells_the_database_addre
         @app.task
         def ship() -> None: ...
 
-        for url, jobs_left in ((migrated_pg_url, 0), (new_migrated_pg_url, 1)):
+        for url in (migrated_pg_url, new_migrated_pg_url):
             use_database(ENGINE="django.db.backends.postgresql", NAME=conninfo_to_dict(url)["dbname"], **address)
-            with transaction.atomic(), pytest.warns(ReletWarning, match="cannot join") if jobs_left else nullcontext():
+            with transaction.atomic():
                 ship.enqueue()
+                waits_for_commit = bool(default_connection.run_on_commit)
                 transaction.set_rollback(True)
             use_database(ENGINE="django.db.backends.dummy")
-            assert len(app.jobs.list()) == jobs_left
+            assert (app.jobs.list(), waits_for_commit) == ([], url == new_migrated_pg_url)
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 
 from relet import App, Flow, chain, group
-from relet.errors import Refused, UsageError
+from relet.errors import Refused, UniqueConflict, UsageError
 from relet.testing import Harness, relet_test
 
 
@@ -44,11 +44,33 @@ def test_repeated_call_returns_the_first_job_and_changes_nothing(app: App, charg
     first = charge.options(idempotency_key="order {7}").enqueue(100)
     before = first.info()
 
-    again = charge.options(idempotency_key="order {7}", priority="high", delay="1h").enqueue(999)
+    again = charge.options(idempotency_key="order {7}", priority="high", delay="1h").enqueue(cents=100)
 
     assert (first.created, again.created, again.id) == (True, False, first.id)
     assert first.info() == before
     assert len(app.jobs.list()) == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"delay": "1h"}, {"unique": "{cents}"}, {"order": "account"}])
+def test_key_that_is_reused_with_other_arguments_raises_a_conflict(app: App, charge, options):
+    keyed = charge.options(idempotency_key="order:7", **options)
+    first = keyed.enqueue(500)
+
+    def in_transaction() -> None:
+        with app.transaction():
+            keyed.enqueue(1200)
+
+    for call in (
+        lambda: keyed.enqueue(1200),
+        lambda: app.enqueue_many([charge.call(1), keyed.call(1200)]),
+        in_transaction,
+    ):
+        with pytest.raises(UniqueConflict, match="other arguments") as raised:
+            call()
+        assert raised.value.holder == first.id
+    with pytest.raises(UniqueConflict, match="call 1:"):
+        app.enqueue_many(charge.options(idempotency_key="new").call(cents) for cents in (1, 2))
+    assert [job.id for job in app.jobs.list()] == [first.id]
 
 
 def test_key_holds_after_the_job_has_ended_and_in_a_closed_queue(app: App, charge):
@@ -65,14 +87,14 @@ def test_key_belongs_to_its_task_however_the_task_is_called(app: App, charge):
     key = uuid4()
     first = charge.options(idempotency_key=key).enqueue(100)
 
-    assert app.enqueue_by_name("charge", {"cents": 1}, idempotency_key=str(key)).id == first.id
+    assert app.enqueue_by_name("charge", {"cents": 100}, idempotency_key=str(key)).id == first.id
     assert app.enqueue_by_name("refund", {"cents": 1}, idempotency_key=key).created
 
 
 def test_first_call_with_a_key_is_kept_in_one_enqueue(app: App, charge):
     old = charge.options(idempotency_key="a").enqueue(1)
 
-    jobs = app.enqueue_many([charge.options(idempotency_key=key).call(n) for n, key in enumerate("abcb")])
+    jobs = app.enqueue_many([charge.options(idempotency_key=key).call(1) for key in "abcb"])
 
     assert [job.created for job in jobs] == [False, True, True, False]
     assert (jobs[0], jobs[3]) == (old, jobs[1])
@@ -98,7 +120,7 @@ def test_repeat_does_not_replace_a_newer_unique_job(charge):
 def test_key_is_rolled_back_with_its_transaction(app: App, charge):
     keyed = charge.options(idempotency_key="a")
     with suppress(ZeroDivisionError), app.transaction():
-        assert keyed.enqueue(1) == keyed.enqueue(2)
+        assert keyed.enqueue(1) == keyed.enqueue(1)
         raise ZeroDivisionError
 
     assert keyed.enqueue(3).created
@@ -139,9 +161,9 @@ def test_repeated_chain_runs_once_and_a_new_step_gets_the_first_result(t: Harnes
         t.run_until_idle()
 
     enqueue(1, "last")
-    enqueue(2, "last")
+    enqueue(1, "last")
     assert ran == [1, 1]
-    enqueue(3, "other")
+    enqueue(1, "other")
     assert ran == [1, 1, 1]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -95,29 +94,6 @@ def test_pending_changes_of_failed_job_are_not_committed_by_next_job(
     with app.worker(slots=1, poll="50ms"):
         assert [outcome_of(add.enqueue("ghost", True)), outcome_of(add.enqueue("red", False))] == ["OSError", "ok"]
     assert names(engine) == ["red"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("flushes", [False, True])
-def test_warning_is_logged_when_a_task_leaves_uncommitted_changes_in_its_session(
-    app: App, engine: Engine, session: scoped_session[Session], caplog: pytest.LogCaptureFixture, flushes: bool
-) -> None:
-    @app.task(name="add")
-    def add(name: str) -> None:
-        session.add(User(name=name))
-        if flushes:
-            session.flush()
-
-    @app.task(name="look")
-    def look() -> int:
-        return len(session.scalars(select(User)).all())
-
-    with caplog.at_level(logging.WARNING, "relet.hooks"), app.worker(slots=1, poll="50ms"):
-        assert look.enqueue().result("45s") == 0
-        assert not caplog.records, "a read leaves nothing that could be lost"
-        add.enqueue("red").result("45s")
-        assert look.enqueue().result("45s") == 0
-    assert "Call session.commit()" in caplog.text
 
 
 def test_sqlalchemy_connection_returns_to_its_pool_after_each_job(app: App, tmp_path: Path) -> None:
@@ -263,7 +239,7 @@ def test_job_that_first_imports_sqlalchemy_leaves_nothing_to_the_next_job(engine
 @pytest.mark.parametrize("change", ["update", "delete"])
 @pytest.mark.parametrize("fails", [False, True])
 def test_changes_that_a_task_leaves_uncommitted_are_rolled_back(
-    engine: Engine, session: scoped_session[Session], caplog: pytest.LogCaptureFixture, change: str, fails: bool
+    engine: Engine, session: scoped_session[Session], change: str, fails: bool
 ) -> None:
     session.add(User(name="red"))
     session.commit()
@@ -280,10 +256,11 @@ def test_changes_that_a_task_leaves_uncommitted_are_rolled_back(
             raise OSError("no route")
 
     with relet_test(app) as t:
-        edit.enqueue()
+        job = edit.enqueue()
         t.run_until_idle()
+        error = job.info().error
     session.commit()
-    assert (names(engine), "Call session.commit()" in caplog.text) == (["red"], not fails)
+    assert (names(engine), "Call session.commit()" in error) == (["red"], not fails)
 
 
 @pytest.mark.parametrize(("error", "is_left_open"), [(None, False), (OSError, False), (asyncio.CancelledError, True)])

@@ -34,7 +34,8 @@ DOCUMENTED = {
 OWN = """
     _message.enter_pool app.* args.command_line combined.* error.* gates[candidate.at].busy gates[candidate.at].more
     gates[key].behind instance.* message.enter_pool module.* other.* other._converts_keys other._result_label other._wire
-    parser.rare registered.fn request.timer row.* run.* run.begin_effects scoped._prefix sent.* single.* task._call_options
+    parser.rare registered.fn request.timer row.* run.* run.begin_effects
+    run.dropped_call scoped._prefix sent.* single.* task._call_options
     task.fn task.is_async
 """
 """Assignments that look foreign, but fill an object that Relet has created, or add an attribute of Relet's own."""

@@ -147,26 +147,45 @@ def test_schema_map_ends_with_the_sessions_transaction(name, app, t, pg_url, end
         assert shop.sql("select kind from acme.note") == ([] if end == "rollback" else [("tenant's",)])
 
 
-@pytest.mark.parametrize(
-    ("statement", "options", "count"),
-    [
-        ("select pg_advisory_lock(7), pg_advisory_unlock(7)", {}, 1),
-        ("select pg_advisory_lock(7), pg_advisory_unlock(7)", {"isolation": "serializable"}, 0),
-        ("select pg_advisory_xact_lock(7)", {}, 0),
-    ],
-)
-def test_early_unlock_is_warned_of_once(orm, app, t, pg_url, caplog, statement, options, count):
+@pytest.mark.parametrize(("key", "mode"), [("-7", ""), ("7, -8", ""), ("1::bigint << 40", "_shared")])
+def test_advisory_lock_that_the_task_releases_lasts_until_the_commit(orm, app, t, pg_url, key, mode):
     with closing(orm(app, pg_url)) as shop:
+
+        def is_free() -> bool:
+            return shop.sql(f"select pg_try_advisory_xact_lock({key})") == [(True,)]
+
+        @shop.task()
+        def pay() -> bool:
+            shop.execute(f"select pg_advisory_lock{mode}({key})")
+            shop.execute(f"select pg_advisory_unlock{mode}({key})")
+            return is_free()
+
+        job = pay.enqueue()
+        t.run_until_idle()
+
+        assert (job.result(), is_free()) == (False, True)
+
+
+@pytest.mark.parametrize("lost_by", ["another connection", "a savepoint's rollback"])
+@pytest.mark.parametrize(("options", "state"), [({}, "dead"), ({"isolation": "serializable"}, "succeeded")])
+def test_task_does_not_commit_if_its_lock_has_ended(app, t, pg_url, lost_by, options, state):
+    with closing(SqlalchemyShop(app, pg_url)) as shop:
 
         @shop.task(**options)
         def pay() -> None:
-            shop.execute(statement)
+            shop.execute("insert into entry values ('paid')")
+            shop.commit()
+            with shop.engine.connect() as other:
+                source = other if lost_by == "another connection" else shop.db.session
+                source.execute(text("select pg_advisory_lock(7)"))
+                source.execute(text("select pg_advisory_unlock(7)"))
+                source.rollback()
 
-        jobs = [pay.enqueue() for _ in range(2)]
-        t.run_until_idle()
+        job = pay.enqueue()
+        t.run_until_idle(skip_ahead=True)
 
-        assert [job.state for job in jobs] == ["succeeded"] * 2
-        assert ["task pay releases a database lock" in each for each in warnings(caplog)] == [True] * count
+        assert (job.state, len(job.attempts)) == (state, 1)
+        assert len(shop.sql("select * from entry")) == (state == "succeeded")
 
 
 @pytest.mark.slow

@@ -1,16 +1,19 @@
-"""A job that a SQLAlchemy session discards by accident causes a warning, and one that it discards on purpose does not."""
+"""An enqueue does not miss the transaction of a SQLAlchemy session by accident. Discarding a job on purpose is silent."""
 
-from contextlib import closing, suppress
+import asyncio
+from contextlib import closing, contextmanager, nullcontext, suppress
+from contextvars import Context
 
 import pytest
-from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.orm import Session
 
 from relet import App
+from relet.errors import UsageError
 from tests.atomic.orms import AsyncShop, FlaskShop, RolledBack, SqlalchemyShop, with_driver
 
-AFTER_COMMIT = "Enqueue before the commit"
-WITHOUT_COMMIT = "closed without a commit"
+RAISES = "raises"
+WARNS = "warns"
 
 
 @pytest.fixture(params=[SqlalchemyShop, AsyncShop], ids=["blocking", "async"])
@@ -36,60 +39,68 @@ def play(shop, session, steps):
                 shop.wait(getattr(session, step)())
 
 
-def check_warning(caplog, remedy):
+@contextmanager
+def expecting(caplog, reaction):
+    with pytest.raises(UsageError, match="discarded a job of ship") if reaction == RAISES else nullcontext():
+        yield
     warnings = [record.getMessage() for record in caplog.records if record.name == "relet.enqueue"]
-    assert [line.startswith("a job of ship") and remedy in line for line in warnings] == ([True] if remedy else [])
+    assert ["a job of ship" in line for line in warnings] == [True] * (reaction == WARNS)
 
 
 @pytest.mark.parametrize(
-    ("steps", "remedy"),
+    ("steps", "reaction"),
     [
-        ("read enqueue", WITHOUT_COMMIT),
-        ("write enqueue", WITHOUT_COMMIT),
-        ("write savepoint enqueue release", WITHOUT_COMMIT),
-        ("write commit read enqueue enqueue", AFTER_COMMIT),
-        ("write commit enqueue write rollback", AFTER_COMMIT),
-        ("write commit enqueue raise", AFTER_COMMIT),
+        ("read enqueue", RAISES),
+        ("write commit read enqueue enqueue", RAISES),
+        ("write enqueue", WARNS),
+        ("write savepoint enqueue release", WARNS),
+        ("write commit enqueue write rollback", ""),
+        ("write commit enqueue raise", ""),
         ("write commit enqueue savepoint write undo commit", ""),
         ("write commit write enqueue rollback", ""),
         ("write savepoint enqueue undo", ""),
-        ("enqueue write rollback", ""),
+        ("enqueue commit enqueue commit", ""),
         ("write enqueue raise", ""),
     ],
 )
-def test_request_is_warned_only_of_an_accident(shop, caplog, steps, remedy):
+def test_closing_a_session_reports_only_an_accident(shop, caplog, steps, reaction):
     def handle():
         session = shop.sessions()
         with suppress(RolledBack), shop.app.bind(session):
             play(shop, session, steps)
         shop.wait(session.close())
 
-    shop._run(handle)
+    with expecting(caplog, reaction):
+        shop._run(handle)
 
-    check_warning(caplog, remedy)
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_async_session_sees_the_exception_that_closes_it(app, tmp_path, caplog, fails):
+    async def handle(shop):
+        with suppress(RolledBack):
+            async with shop.sessions() as session:
+                await shop.ship.options(tx=session).aenqueue()
+                if fails:
+                    raise RolledBack
+
+    with closing(AsyncShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop, expecting(caplog, "" if fails else RAISES):
+        asyncio.run(handle(shop))
+
+
+@pytest.mark.parametrize("steps", ["write commit enqueue write rollback", "write commit enqueue close"])
+def test_atomic_task_may_roll_back_or_close_its_session(shop, t, caplog, steps):
+    job = shop.task(retry=1)(lambda: play(shop, shop.db.session, steps)).enqueue()
+    with expecting(caplog, ""):
+        t.run_until_idle()
+
+    assert job.state == "succeeded"
 
 
 @pytest.mark.parametrize(
-    ("steps", "remedy"),
-    [
-        ("write commit enqueue write rollback", AFTER_COMMIT),
-        ("enqueue write rollback", AFTER_COMMIT),
-        ("write commit write enqueue rollback", ""),
-        ("write commit enqueue close", ""),
-        ("write commit enqueue rollback raise", ""),
-    ],
+    ("steps", "status", "reaction"),
+    [("read", 200, RAISES), ("read", 400, ""), ("write", 200, WARNS), ("write", 400, "")],
 )
-def test_atomic_task_is_warned_only_if_it_succeeds_after_an_accident(shop, t, caplog, steps, remedy):
-    job = shop.task(retry=1)(lambda: play(shop, shop.db.session, steps)).enqueue()
-    t.run_until_idle()
-
-    assert job.state == ("dead" if "raise" in steps else "succeeded")
-    check_warning(caplog, remedy)
-
-
-@pytest.mark.parametrize(("status", "remedy"), [(200, WITHOUT_COMMIT), (400, "")])
-@pytest.mark.parametrize("steps", ["read", "write", "write commit write"])
-def test_flask_request_is_warned_only_if_it_succeeds(app, tmp_path, caplog, steps, status, remedy):
+def test_flask_request_reports_an_accident_only_if_it_succeeds(app, tmp_path, caplog, steps, status, reaction):
     with closing(FlaskShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop:
 
         @shop.site.post("/")
@@ -98,15 +109,38 @@ def test_flask_request_is_warned_only_if_it_succeeds(app, tmp_path, caplog, step
             shop.ship.options(tx=shop.scoped).enqueue()
             return "", status
 
-        assert shop.site.test_client().post("/").status_code == status
+        with expecting(caplog, reaction):
+            assert shop.site.test_client().post("/").status_code == status
 
-    check_warning(caplog, remedy)
 
-
-def test_session_of_no_database_gets_the_plainer_warning(shared_url, caplog):
+@pytest.mark.parametrize(("has_rows", "reaction"), [(False, RAISES), (True, WARNS)])
+def test_first_enqueue_in_a_session_of_no_database_knows_of_its_rows(shared_url, caplog, has_rows, reaction):
     engine = create_engine(with_driver(shared_url), poolclass=NullPool)
-    with App(shared_url) as app, Session(engine) as session, app.bind(session):
+    with App(shared_url) as app, expecting(caplog, reaction), Session(engine) as session:
+        session.execute(text("create table orders (id integer)"))
         session.commit()
-        app.task(name="ship")(lambda: None).enqueue()
+        session.execute(text("insert into orders values (7)" if has_rows else "select * from orders"))
+        app.task(name="ship")(lambda: None).options(tx=session).enqueue()
 
-    check_warning(caplog, WITHOUT_COMMIT)
+
+def test_enqueue_beside_uncommitted_writes_is_refused_unless_it_asks_to_be_at_once(shop):
+    def handle():
+        session = shop.sessions()
+        play(shop, session, "read enqueue write")
+        for call in (lambda: shop.enqueue(shop.ship), lambda: shop.emit("paid")):
+            with pytest.raises(UsageError, match="tx=session"):
+                call()
+        shop.enqueue(shop.ship.options(tx=False))
+        blocking = getattr(session, "sync_session", session)
+        event.listen(blocking, "after_commit", lambda _: shop.enqueue(shop.ship))
+        play(shop, session, "commit enqueue close")
+
+    shop._run(handle)
+
+    assert len(shop.app.jobs.list()) == 4
+
+
+def test_uncommitted_writes_of_another_thread_refuse_nothing(app, tmp_path):
+    with closing(SqlalchemyShop(app, f"sqlite:///{tmp_path}/shop.db")) as shop, shop.sessions() as session:
+        play(shop, session, "write")
+        assert Context().run(shop.ship.enqueue).created

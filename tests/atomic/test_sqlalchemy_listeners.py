@@ -52,19 +52,22 @@ def run(tmp_path, program: str) -> str:
     return done.stdout
 
 
-def test_enqueue_through_a_session_listens_only_to_that_session_and_still_warns(tmp_path):
+def test_enqueue_through_a_session_adds_no_listener_to_any_class(tmp_path):
     program = """
         app.task(name="ship")(lambda: None).enqueue()
         before = class_listeners()
         store = create_engine("sqlite:///jobs.db")
         for ending in ("commit", "rollback", "close"):
-            with Session(store) as session, app.bind(session):
-                app.tasks["ship"].enqueue()
-                getattr(session, ending)()
-        assert class_listeners() == before and not store.dispatch.after_cursor_execute
+            with Session(store) as session:
+                app.tasks["ship"].options(tx=session).enqueue()
+                try:
+                    getattr(session, ending)()
+                except UsageError as error:
+                    print(ending, error)
+        assert class_listeners() == before
     """
-    (warning,) = run(tmp_path, program).splitlines()
-    assert "closed without a commit" in warning
+    (error,) = run(tmp_path, program).splitlines()
+    assert error.startswith("close The SQLAlchemy session was closed without a commit")
 
 
 def test_write_through_flask_fails_the_task_although_flask_came_after_the_database(tmp_path):

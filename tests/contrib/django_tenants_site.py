@@ -5,6 +5,7 @@ Its arguments are the URLs of Django's database and of the store. The guide's pa
 
 import asyncio
 import json
+import subprocess
 import sys
 from contextlib import suppress
 from contextvars import ContextVar
@@ -90,6 +91,11 @@ async def pass_on() -> str:
     return await (await tenant.aenqueue()).aresult("60s")
 
 
+@app.task
+async def plain_step(flow: AsyncFlow) -> str:
+    return await flow.step(tenant.call())
+
+
 both_have_chosen = asyncio.Barrier(2)
 
 
@@ -112,6 +118,7 @@ async def enqueue_in_every_way(request):
     async with app.transaction():
         jobs["app.transaction"] = await tenant.aenqueue()
     jobs["job of a job"] = await pass_on.aenqueue()
+    jobs["step"] = await plain_step.aenqueue()
     with schema_context("other"):
         jobs["schema_context"] = await tenant.aenqueue()
     await (await add_group.aenqueue(f"for {request.get_host()}")).aresult("60s")
@@ -152,6 +159,41 @@ with app, app.worker():
     seen["chosen in a job"] = [task.enqueue("other").result("60s") for task in (enqueue_in_task, enqueue_in_flow)]
     pair = app.enqueue_many(map(choose_beside_another.call, ("acme", "beta")))
     seen["side by side"] = [job.result("60s") for job in pair]
+
+
+def enqueue_in(schema, **options):
+    with schema_context(schema):
+        return tenant.options(delay="1h", **options).enqueue()
+
+
+# A process without django-tenants stores its keys as the application's own hooks used to.
+EARLIER_JOBS = """
+import sys, relet
+app = relet.App(sys.argv[1])
+
+@app.around_enqueue
+def send_tenant(enqueue):
+    enqueue.headers["schema"] = "acme"
+    yield
+
+for option in ("unique", "idempotency_key", "order"):
+    app.enqueue_by_name(sys.argv[2], {}, **{option: "earlier"}, delay="1h")
+"""
+subprocess.run([sys.executable, "-c", EARLIER_JOBS, sys.argv[2], tenant.name], check=True)
+seen["keys"] = {}
+seen["earlier keys"] = {}
+for option in ("unique", "idempotency_key"):
+    seen["keys"][option] = [enqueue_in(schema, **{option: "7"}).created for schema in ("acme", "acme", "beta", "beta")]
+    seen["earlier keys"][option] = [enqueue_in(schema, **{option: "earlier"}).created for schema in ("acme", "beta")]
+with schema_context("acme"):
+    seen["keys"]["cancelled"] = [app.jobs.cancel(unique="7") for _ in range(2)]
+with app.worker():
+    tenant.options(order="drained").enqueue().result("60s")
+    for schema, key in (("acme", "7"), ("beta", "7"), ("acme", "earlier")):
+        enqueue_in(schema, order=key)
+    tenant.options(order="drained").enqueue().result("60s")
+seen["lines"] = sorted(line.key for line in app.lines.list() if line.key != "drained")
+app.close()
 seen["groups"] = {schema: query(f"select name from {schema}.auth_group") for schema in SCHEMAS}
 seen["hooks"] = sorted(hook_events)
 print(json.dumps(seen))

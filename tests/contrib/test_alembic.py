@@ -1,4 +1,4 @@
-"""Alembic and Flask-Migrate leave Relet's tables alone when they use the filter, and still manage the application's."""
+"""Alembic and Flask-Migrate leave Relet's tables alone, and still manage the application's."""
 
 # ruff: noqa: F811  pytest passes the imported fixtures as arguments
 
@@ -47,7 +47,7 @@ def changes(
     database: SharedDatabase, metadata: MetaData, search_path: str = "", **options: Any
 ) -> set[tuple[str, str]]:
     """Return the tables that autogenerate would add or remove, when it is configured as in `env.py`."""
-    options = {"include_name": include_name, "include_schemas": not database.is_sqlite, **options}
+    options = {"include_schemas": not database.is_sqlite, **options}
     with database.engine.connect() as connection, EnvironmentContext(Config(), ScriptDirectory(ROOT)) as environment:
         if search_path:
             connection.exec_driver_sql(f"set search_path = {search_path}")
@@ -72,8 +72,10 @@ def generated_operations(folder: Path) -> list[tuple[str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning", "ignore:autogenerate skipping")
-def test_autogenerate_would_drop_all_relet_tables_without_the_include_name_filter(database: SharedDatabase) -> None:
-    assert len(changes(database, models(), include_name=None)) == len(database.store_tables())
+def test_without_the_plugin_only_the_include_name_filter_keeps_relets_tables(database: SharedDatabase) -> None:
+    without_plugin = {"autogenerate_plugins": ["alembic.autogenerate.*", "~alembic.autogenerate.relet"]}
+    assert len(changes(database, models(), **without_plugin)) == len(database.store_tables())
+    assert changes(database, models(), include_name=include_name, **without_plugin) == set()
 
 
 def test_list_of_relet_table_names_matches_the_tables_in_a_migrated_database(database: SharedDatabase) -> None:
@@ -99,14 +101,14 @@ def test_migrating_with_the_documented_env_py_does_not_delete_any_jobs(
 
 
 @pytest.mark.slow
-def test_migrating_with_the_documented_flask_migrate_setup_does_not_delete_any_jobs(
-    database: SharedDatabase, tmp_path: Path
-) -> None:
+def test_migrating_with_flask_migrate_does_not_delete_any_jobs(database: SharedDatabase, tmp_path: Path) -> None:
     database.enqueue(3)
     folder = write_examples(database, tmp_path)
     folder.python(
         "-c",
-        "import flask_migrate as db; from with_flask_migrate import api; api.app_context().push();"
+        "import flask, flask_sqlalchemy, flask_migrate as db, os, shop;"
+        "api = flask.Flask('api', instance_path=os.getcwd()); api.config['SQLALCHEMY_DATABASE_URI'] = shop.engine.url;"
+        "db.Migrate(api, flask_sqlalchemy.SQLAlchemy(api, metadata=shop.Base.metadata)); api.app_context().push();"
         "db.init(); db.migrate(); db.upgrade()",
     )
     assert generated_operations(tmp_path) == [("create_table", "orders")]
@@ -184,10 +186,11 @@ def test_alembic_ignores_relet_tables_even_if_the_database_role_may_not_read_the
 @pytest.mark.slow
 def test_relet_table_filter_can_be_combined_with_the_applications_own_alembic_filters(database: SharedDatabase) -> None:
     database.execute(*(f"create table {name} (id integer)" for name in ("legacy_orders", "reports", "obsolete")))
-    own: dict[str, Any] = {}
-    exec(EXAMPLES["own_filter.py"], own)
     found = changes(
-        database, models(), include_name=own["include_name"], include_object=lambda _, name, *rest: name != "reports"
+        database,
+        models(),
+        include_name=lambda name, *_: name != "legacy_orders",
+        include_object=lambda _, name, *rest: name != "reports",
     )
     assert found == {("remove_table", "obsolete")}
 
@@ -227,8 +230,8 @@ def test_rebuilding_a_table_with_alembic_leaves_relet_views_and_triggers_intact(
     assert database.execute("select count(*) from relet_v_jobs") == [(2,)]
 
 
-def test_doctor_warns_but_does_not_fail_when_alembic_manages_the_same_database(
-    database: SharedDatabase, cli: Cli
+def test_doctor_warns_but_does_not_fail_when_an_old_alembic_manages_the_same_database(
+    database: SharedDatabase, cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def doctor() -> tuple[int, list[Any]]:
         ran = cli("doctor", "--json", "--url", database.url)
@@ -236,6 +239,10 @@ def test_doctor_warns_but_does_not_fail_when_alembic_manages_the_same_database(
 
     assert doctor() == (0, [])
     database.execute("create table alembic_version (version_num text)")
+    assert doctor() == (0, [])
+    (tmp_path / "old/alembic-1.17.0.dist-info").mkdir(parents=True)
+    (tmp_path / "old/alembic-1.17.0.dist-info/METADATA").write_text("Name: alembic\nVersion: 1.17.0\n")
+    monkeypatch.syspath_prepend(tmp_path / "old")
     status, (finding,) = doctor()
     assert (status, finding["level"]) == (0, "warning")
     assert "relet.contrib.alembic" in finding["next"]

@@ -47,27 +47,42 @@ def test_job_does_not_inherit_the_django_tenants_schema_of_the_previous_job(
     assert "['public -> a, public', 'public -> b, public']" in output
 
 
-# ── The hooks of the guide ──
+# ── The tenant of a job ──
 
 MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/reference/frameworks.md")}
+OWN_HOOKS = """
+from django.db import connection
+from django_tenants.utils import schema_context
+from relet.contrib.django import app
+
+@app.around_enqueue
+def send_tenant(enqueue):
+    enqueue.headers["schema"] = connection.schema_name
+    yield
+
+@app.around_run
+def restore_tenant(ctx):
+    with schema_context(ctx.headers.get("schema", "public")):
+        yield
+"""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("store", "renamed"),
+    ("store", "hooks", "renamed"),
     [
-        ("separate file", ""),
-        ("same database", ""),
-        ("same database", "asgiref.sync:SyncToAsync.context_to_thread_executor"),
+        ("separate file", "", ""),
+        pytest.param("same database", OWN_HOOKS, "", id="own hooks"),
+        ("same database", "", "asgiref.sync:SyncToAsync.context_to_thread_executor"),
     ],
 )
 def test_async_code_enqueues_for_its_own_tenant(
-    tmp_path: Path, new_migrated_pg_url: str, store: str, renamed: str
+    tmp_path: Path, new_migrated_pg_url: str, store: str, hooks: str, renamed: str
 ) -> None:
     store_url = f"sqlite:///{tmp_path}/jobs.db" if store == "separate file" else new_migrated_pg_url
     (tmp_path / "customers").mkdir()
-    for name in ("customers/hooks.py", "customers/tasks.py"):
-        (tmp_path / name).write_text(MANUAL[name])
+    (tmp_path / "customers/tasks.py").write_text(MANUAL["customers/tasks.py"])
+    (tmp_path / "customers/hooks.py").write_text(hooks)
     program = (Path(__file__).parent / "django_tenants_site.py").read_text()
     if renamed:
         shutil.copy(Path(__file__).parent / "renaming.py", tmp_path)
@@ -76,7 +91,7 @@ def test_async_code_enqueues_for_its_own_tenant(
     output = Folder(tmp_path).python("-c", program, new_migrated_pg_url, store_url)
 
     seen = json.loads(next(line for line in output.splitlines() if line.startswith("{")))
-    ways = ("aenqueue", "aenqueue_many", "chain", "batch", "app.transaction", "job of a job")
+    ways = ("aenqueue", "aenqueue_many", "chain", "batch", "app.transaction", "job of a job", "step")
     for tenant in ("acme", "beta"):
         assert seen[tenant] == dict.fromkeys(ways, tenant) | {"schema_context": "other"}
     assert seen["chosen in a job"] == ["other", "other"]
@@ -84,4 +99,9 @@ def test_async_code_enqueues_for_its_own_tenant(
     assert seen["groups"] == {"acme": ["for acme"], "beta": ["for beta"], "other": [], "public": []}
     assert seen["blocked"] == "public", "the hooks cannot wait for a thread that waits for the enqueue"
     assert seen["hooks"] == ["ended", "saw UniqueConflict"]
+    for option in ("unique", "idempotency_key"):
+        assert seen["keys"][option] == [True, False, True, False]
+        assert seen["earlier keys"][option] == [False, True]
+    assert seen["keys"]["cancelled"] == [1, 0]
+    assert seen["lines"] == ["@acme/7", "@beta/7", "earlier"]
     assert "Traceback" not in output

@@ -1,6 +1,7 @@
 """The harness removes the jobs of a SQLAlchemy transaction that does not commit."""
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from relet import App
+from relet.errors import UsageError
 from relet.testing import relet_test
 
 app = App()
@@ -39,7 +41,8 @@ def test_only_committed_jobs_remain(kind: str):
             note.enqueue("released")
         tx.commit()
         note.enqueue("never committed")
-        tx.close()
+        with nullcontext() if kind == "connection" else pytest.raises(UsageError, match="without a commit"):
+            tx.close()
         assert notes() == ["committed", "released"]
 
 

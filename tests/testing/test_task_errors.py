@@ -74,7 +74,7 @@ def broken(app: App, request: pytest.FixtureRequest) -> Task[..., Any]:
     return app.chunk_task(fn) if fn in (chunk, chunk_item) else app.task(fn)
 
 
-def test_error_is_logged_once_by_default(app: App, broken: Task[..., Any], caplog: pytest.LogCaptureFixture) -> None:
+def test_reported_error_is_logged_once(app: App, broken: Task[..., Any], caplog: pytest.LogCaptureFixture) -> None:
     with relet_test(app) as t:
         app.enqueue_many([broken.call(1)] * (2 if broken.name.endswith("chunk") else 1))
         t.run_until_idle(skip_ahead=True)
@@ -166,14 +166,51 @@ def test_connect(relet_test):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("processes", ["0", "1"])
-def test_pytest_lists_the_error_of_a_passing_test(tmp_path: Path, processes: str) -> None:
+def test_error_fails_a_test_unless_it_is_only_reported(tmp_path: Path, processes: str, monkeypatch) -> None:
     (tmp_path / "test_theirs.py").write_text(THEIR_TEST)
     command = [*PYTEST, "-n", processes]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.count("test_theirs.py::test_connect\ntask test_theirs.connect failed:\nTraceback") == 1
     assert "hunter2" not in done.stdout
-    (tmp_path / "pyproject.toml").write_text('[tool.relet]\ntest_errors = "raise"')
+    monkeypatch.delenv("RELET_TEST_ERRORS")
     assert b"1 failed" in subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).stdout
+
+
+def test_error_names_the_worker_hooks_that_the_harness_has_not_run() -> None:
+    app = App()
+
+    @app.around_worker
+    def open_client() -> Iterator[None]:
+        yield
+
+    with relet_test(app, errors="raise") as t:
+        app.task(bug).enqueue()
+        with pytest.raises(KeyError, match=r"around_worker hooks.*open_client"):
+            t.run_until_idle()
+
+
+THEIR_SCRIPT_TEST = """
+import os, subprocess, sys
+SCRIPT = "import relet; relet.App({}).enqueue_by_name('mail', dict())"
+
+def run(url="", **how):
+    return subprocess.run([sys.executable, "-c", SCRIPT.format(url)], capture_output=True, text=True, **how).stderr
+
+def test_script(tmp_path):
+    assert "real store" in run()
+    assert "real store" in run(cwd=tmp_path)
+    assert "real store" in run("'sqlite:///relative.db'")
+    assert run(env=os.environ | {"RELET_URL": f"sqlite:///{tmp_path}/own.db"}) == ""
+"""
+
+
+@pytest.mark.slow
+def test_subprocess_of_a_test_does_not_open_the_store_that_it_inherits(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "test_theirs.py").write_text(THEIR_SCRIPT_TEST)
+    monkeypatch.setenv("RELET_URL", f"sqlite:///{tmp_path}/production.db")
+    done = subprocess.run(PYTEST, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "1 passed" in done.stdout
+    assert not list(tmp_path.glob("*.db"))
 
 
 THEIR_FLOW_TEST = """

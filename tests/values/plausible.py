@@ -16,11 +16,11 @@ SOON = BEGINNING // 1_000_000 + 600
 
 
 class Case(NamedTuple):
-    """A value, which may be refused unless the value that it `means` is accepted."""
+    """A value, which may be refused unless the value that it `means` is accepted. A mistake must be `refused`."""
 
     value: Any
     means: Any = ...
-    warns: bool = False
+    refused: bool = False
 
 
 def member(text: str) -> Any:
@@ -33,25 +33,25 @@ def words(text: str) -> list[Case]:
 
 
 BY_TYPE: dict[str, list[Case]] = {
-    "bool": [Case(1, True), Case(0, False), Case("false", False), Case("True", True), Case("never", warns=True)],
-    "int": [Case(2.0, 2), Case(1.0, 1), Case("2"), Case(1.5, warns=True), Case(True, warns=True), Case(math.inf)],
+    "bool": [Case(1, True), Case(0, False), Case("false", False), Case("True", True), Case("never", refused=True)],
+    "int": [Case(2.0, 2), Case(1.0, 1), Case("2"), Case(1.5), Case(True), Case(math.inf)],
     "float": [Case(0.5), Case("50%"), Case(50)],
-    "Duration": [Case(timedelta(minutes=2), "2m"), Case("120", "2m"), Case(SOON, warns=True), Case(True)],
+    "Duration": [Case(timedelta(minutes=2), "2m"), Case("120", "2m"), Case(SOON, refused=True), Case(True)],
     "datetime": [Case(SOON, datetime.fromtimestamp(SOON, UTC)), Case(SOON * 1_000)],
     "tzinfo": [Case(ZoneInfo("Asia/Kolkata"), "Asia/Kolkata"), Case(UTC, "UTC")],
     "tuple[type[BaseException], ...]": [
         *(Case(value, (KeyError, OSError)) for value in ([KeyError, OSError], KeyError | OSError)),
         *(Case(value, (KeyError,)) for value in (KeyError, {KeyError})),
-        *(Case(value, (), warns=True) for value in ("KeyError", KeyError(), callable)),
+        *(Case(value, refused=True) for value in ("KeyError", KeyError(), callable)),
     ],
     "Retry": [
         *(Case(value, Retry(outage=10, retry_after=True)) for value in (True, None)),
         Case(2.0, 2),
         Case(False),
         *map(Case, ("2", "0", "false", 0.0)),
-        *(Case(value, warns=True) for value in ([], [1, 5], {"max": 2}, KeyError, Retry)),
+        *(Case(value, refused=True) for value in ([], [1, 5], {"max": 2}, KeyError, Retry)),
     ],
-    "Backoff": [*words("fixed"), Case(2), Case([1, "5s"]), Case([1, 5, 30], warns=True)],
+    "Backoff": [*words("fixed"), Case(2), Case([1, "5s"]), Case([1, 5, 30])],
     "Breaker": [Case(Breaker()), Case(True), Case(Breaker)],
     "Priority": [*words("high"), Case(2.0, 2), Case("2", 2)],
     "Catchup": [*words("skip"), Case(2.0, 2)],
@@ -62,7 +62,7 @@ BY_TYPE: dict[str, list[Case]] = {
     "OrderOnDead": words("continue"),
     "Overlap": words("queue"),
     "State": words("dead"),
-    "IdempotencyKey": [Case(7), Case(7.0), Case("order:{n}", warns=True)],
+    "IdempotencyKey": [Case(7), Case(7.0), Case("order:{n}", refused=True)],
     "Literal[False]": [Case(False), Case(0)],
     "Mapping[str, Scalar]": [Case({member("gpu"): member("a100")}, {"gpu": "a100"}), Case(["gpu"]), Case({})],
     "Mapping[str, str]": [Case({member("a"): member("b")}, {"a": "b"}), Case({"a": 1}), Case(["a"])],
@@ -94,6 +94,8 @@ def cases_of(cls: type) -> Iterator[tuple[str, Case]]:
         # A moment takes a Unix time, and `retry` takes True, unlike the other type of their unions.
         for declared in types[:1] if types[0] in ("datetime", "Retry") else types:
             for case in words(TEXTS.get(name, "mail")) if declared == "str" else BY_TYPE[declared]:
-                yield name, case
+                # A policy has no clock, so it cannot recognize a Unix time.
+                yield name, Case(SOON) if case.value == SOON and cls in (Retry, Breaker) else case
         if name in KEYS:
-            yield from ((name, Case(key, warns=True)) for key in ("n", "args", "1h", "order:{{n}}"))
+            yield from ((name, Case(key, refused=True)) for key in ("n", "order:{{n}}"))
+            yield from ((name, Case(key, refused=cls.__name__ != "CallOptions")) for key in ("args", "1h"))

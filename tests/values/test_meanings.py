@@ -117,7 +117,7 @@ def test_upsert_replaces_an_unreadable_schedule_without_catching_up(app: App, t:
 
 def test_schedule_stays_off_unless_enabled_is_true(app: App, t: Harness):
     call = app.task(fail).call()
-    for enabled in (0, None, "", "false", "never", 1):
+    for enabled in (0, None, "", "false", 1):
         app.schedules.upsert(repr(enabled), call, every="1h", enabled=enabled)
 
     assert t.fire() == ["1"]

@@ -82,7 +82,7 @@ class Parcels(ProcessingWorker):
     timeout = "2m"
     retry = 2
     unique = "parcel:{address.street}/{number}"
-    limits = (Limit("customs", concurrency=1, per="{number}", units="{number}"),)
+    limits = (Limit("customs", rate="9/s", concurrency=1, per="{number}", units="{number}"),)
 
     def expires(self) -> None:
         """Do nothing. This method only happens to have the name of a task option."""

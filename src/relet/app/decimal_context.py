@@ -9,22 +9,21 @@ from __future__ import annotations
 import decimal
 from collections.abc import Iterable
 
-from relet.app.option_warnings import OptionWarnings
 from relet.app.tasks.task import AnyTask
+from relet.logs import get_logger
 
 _COMPARED = ("prec", "rounding", "traps")
 
 
-def check_decimal_context(tasks: Iterable[AnyTask], warnings: OptionWarnings) -> None:
+def check_decimal_context(tasks: Iterable[AnyTask]) -> None:
     """Log a warning if the calling thread's context differs from the one that the jobs of these tasks will get."""
     # An adapter does pass the import's variables to its tasks, and a remote task does not run in Python.
     if all(task._spec.is_adapted or task._spec.executor == "remote" for task in tasks):
         return
     here = decimal.getcontext()
     if different := [name for name in _COMPARED if getattr(here, name) != getattr(decimal.DefaultContext, name)]:
-        warnings.log(
-            "decimal",
-            "context",
-            f"getcontext() and DefaultContext differ in {' and '.join(different)}. Jobs start from DefaultContext, so "
-            "they may compute other results than a direct call. Make the same change in both.",
+        get_logger().warning(
+            "decimal: getcontext() and DefaultContext differ in %s. Jobs start from DefaultContext, so they may compute "
+            "other results than a direct call. Make the same change in both.",
+            " and ".join(different),
         )

@@ -6,6 +6,7 @@ transaction, by deleting the jobs at its rollback.
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -15,7 +16,12 @@ from typing import Protocol, cast
 from relet.app.under_test import is_test_running, remove_rolled_back_jobs
 from relet.runtime.forksafe import ProcessLock
 from relet.store.external_tx.application import atomic_transaction
-from relet.store.external_tx.django import OrmConnections, find_django_transaction, has_orm_transaction
+from relet.store.external_tx.django import (
+    OrmConnections,
+    find_django_transaction,
+    has_orm_transaction,
+    open_atomic_block,
+)
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.rollbacks import Undo, when_rolled_back
 from relet.store.external_tx.transactions import kind_of
@@ -47,6 +53,7 @@ class TestStore:
         self.pins: set[object] = set()
         """The running workers that keep the app on its store, even if one of their tasks runs tests."""
         self.lock = ProcessLock()
+        self._kept_ids: set[bytes] = set()
         self.resources = ExitStack()
         """Keeps the in-memory database open until the tests have finished."""
         self.when_enqueued: Callable[[], object] | None = None
@@ -99,15 +106,22 @@ class TestStore:
     async def has_orm_transaction(self, known: OrmConnections, find_outbox: Callable[[], object] | None) -> bool:
         """Return whether async code has a Django transaction open that an enqueue would join in production."""
         location = StoreLocation(self.program_url)
-        return await has_orm_transaction(location, known, in_test=True, anywhere=False, find_outbox=find_outbox)
+        return await has_orm_transaction(location, known, in_test=True, anywhere=True, find_outbox=find_outbox)
 
     def follow_django_rollback(self, answers: Sequence[Enqueued]) -> None:
-        """Delete these new jobs at the rollback of the Django transaction that they would have joined in production."""
+        """Delete these new jobs at the rollback of the Django transaction that they would have waited for in production."""
         connection = self._app._implicit_transaction() or find_django_transaction(
             lambda: StoreLocation(self.program_url), in_test=True
         )
+        if connection is None and (alias := open_atomic_block()) is not None:
+            connection = sys.modules["django.db"].connections[alias]
         if connection is not None:
             when_rolled_back(connection, self._undo_of(answers))
+
+    def keep_despite_rollback(self, answers: Sequence[Enqueued]) -> None:
+        """Exempt the jobs of an enqueue with `tx=False` from `follow_django_rollback`."""
+        if self.url:
+            self._kept_ids.update(job_id for job_id, created in answers if created)
 
     def follow_rollback(self, tx: object, answers: Sequence[Enqueued]) -> None:
         """Delete these new jobs at the rollback of `tx`, if that is a transaction of SQLAlchemy."""
@@ -127,6 +141,6 @@ class TestStore:
         def undo() -> None:
             if shared is app._shared_store:  # Otherwise the test's database is already closed.
                 with shared.use() as store:
-                    remove_rolled_back_jobs(store, created_ids)
+                    remove_rolled_back_jobs(store, [each for each in created_ids if each not in self._kept_ids])
 
         return undo

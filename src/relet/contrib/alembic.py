@@ -1,6 +1,6 @@
 """Keeps Alembic's autogenerate from dropping Relet's tables in a database that is shared with the application.
 
-In Alembic's `env.py`:
+Alembic 1.18 and newer apply this filter by themselves. With an older one, write in `env.py`:
 
     context.configure(connection=connection, target_metadata=target_metadata, include_name=include_name)
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import Literal, NamedTuple, get_args
 
+from relet.app.tasks.hooks import Hook
 from relet.errors import FlowHeld, UsageError
 from relet.formats.redact import redact
 from relet.formats.textsafe import stack_of
@@ -27,8 +28,9 @@ class _Failure(NamedTuple):
 class TaskErrors:
     """Collects the exceptions of a run, and reports or raises them once its outcome is stored."""
 
-    def __init__(self, mode: str) -> None:
+    def __init__(self, mode: str, worker_hooks: Sequence[Hook]) -> None:
         self.set_mode(mode)
+        self._worker_hooks = worker_hooks
         self._pending: list[_Failure] = []
         self._reported: set[str] = set()
         self._depth = 0
@@ -40,9 +42,14 @@ class TaskErrors:
         self._mode = mode
 
     def add(self, subject: str, error: BaseException, *, is_logged: bool = False) -> None:
-        """Note an exception, unless it only repeats the failure of a step or of another item of the same chunk."""
-        is_repeat = any(each.error is error or is_final_flow_error(error) for each in self._pending)
+        """Note an exception, unless it only repeats the failure of a step, a hook or another item of the same chunk."""
+        is_repeat = any(each.error in (error, error.__cause__) or is_final_flow_error(error) for each in self._pending)
         if self._mode != "ignore" and not is_repeat:
+            if names := ", ".join(hook.name for hook in self._worker_hooks):
+                error.add_note(
+                    f"The test harness does not run around_worker hooks, which may reach real services: {names}. If the "
+                    "task needs what they set up, provide that in a fixture, or test it under `with app.worker():`."
+                )
             self._pending.append(_Failure(subject, error, is_logged))
 
     @contextmanager

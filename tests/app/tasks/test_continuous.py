@@ -364,7 +364,7 @@ def test_class_based_scheduled_task_sees_its_current_and_previous_due_times(app:
     assert (job.queue, job.priority) == ("house", 2)
 
 
-def test_scheduled_time_is_none_when_a_periodic_task_is_run_manually() -> None:
+def test_periodic_task_has_a_scheduled_time_only_in_a_job() -> None:
     app = App("sqlite://")
     clean_up = app.routine(name="tidy", every="5m")(CleanUp)
     assert app._declared_schedules["tidy"].rule is not None
@@ -374,7 +374,7 @@ def test_scheduled_time_is_none_when_a_periodic_task_is_run_manually() -> None:
         clean_up.enqueue()
         t.run_until_idle()
         assert t.result(clean_up).value == 3
-    assert CleanUp.seen == [None, None]
+    assert [fire and fire.schedule for fire in CleanUp.seen] == [None, "tidy"]
 
 
 def test_harness_runs_a_class_based_scheduled_task_each_time_it_is_due() -> None:

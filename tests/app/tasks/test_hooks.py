@@ -195,7 +195,7 @@ def test_job_still_fails_if_a_hook_suppresses_the_exception_of_the_task(app: App
 
 @pytest.mark.parametrize("fails", [False, True])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_error_raised_by_a_hook_after_the_task_ran_is_logged_and_does_not_change_the_job_outcome(
+def test_error_raised_by_a_hook_after_the_task_ran_is_logged_and_fails_the_job(
     app: App, t: Harness, caplog: pytest.LogCaptureFixture, fails: bool, is_async: bool
 ) -> None:
     if is_async:
@@ -227,7 +227,8 @@ def test_error_raised_by_a_hook_after_the_task_ran_is_logged_and_does_not_change
     assert [record.event for record in caplog.records] == ["hook.failed"]  # type: ignore[attr-defined]
     assert "no pager" in caplog.text
     result = t.result(work)
-    assert result.error == "OSError: no route" if fails else result.value == 7
+    assert result.state == "dead"
+    assert result.error == "OSError: no route" if fails else result.error.endswith("KeyError: 'no pager'")
 
 
 def test_hook_can_set_the_retry_delay_of_a_failed_job(app: App, t: Harness) -> None:

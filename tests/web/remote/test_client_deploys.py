@@ -31,12 +31,12 @@ class Line(TypedDict):
 def pay(lines: list[Line], dry_run: bool = False, size: tuple[int, int, int] = (0, 0, 0)) -> str: ...
 """
 
-# Each program takes its role from the variable ROLE. The role "plain" uses only the interface of the first clients.
+# Each program takes its role from the variable ROLE. In Go, the role "plain" uses only the first interface.
 NODE_PROGRAM = """
 import { enqueue, work } from "./relet.mjs";
 const { ROLE, KEY } = process.env;
 const run = () => ROLE;
-const pay = { plain: run, old: { params: ["lines.sku"], run }, new: { params: ["lines", "dry_run"], run } }[ROLE];
+const pay = { old: { params: ["lines.sku"], run }, new: { params: ["lines", "dry_run"], run } }[ROLE];
 if (pay) await work(ROLE, { pay });
 else console.log((await enqueue("pay", { lines: [] }, { idempotencyKey: KEY })).id);
 """
@@ -152,13 +152,12 @@ def test_old_go_worker_leaves_a_job_with_a_longer_tuple_to_a_new_worker(
     assert job.result(TIMEOUT_S) == "new"
 
 
-@each_language
-def test_task_that_does_not_state_its_parameters_runs_with_any_arguments(
-    deployment: Deployment, programs: dict[str, list[str]], language: str
+def test_go_task_that_does_not_state_its_parameters_runs_with_any_arguments(
+    deployment: Deployment, programs: dict[str, list[str]]
 ):
     job = pay(deployment, dry_run=True)
 
-    deployment.program(programs[language], ROLE="plain")
+    deployment.program(programs["go"], ROLE="plain")
 
     assert job.result(TIMEOUT_S) == "plain"
 

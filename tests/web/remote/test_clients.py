@@ -188,7 +188,7 @@ const thrown = { bare: Object.create(null), retry: Object.assign(new Error("no")
 const deep = JSON.parse("[".repeat(1500) + "]".repeat(1500));
 const results = { digits: 10n ** 5000n, deep, large: "x".repeat(1.4e6) };
 const digest = ({ text }) => text in thrown ? Promise.reject(thrown[text]) : results[text];
-await work("odd", { "text.digest": digest });
+await work("odd", { "text.digest": { params: ["text", "seconds"], run: digest } });
 """
 
 
@@ -211,7 +211,7 @@ import { enqueue, work } from "../../clients/node/relet.mjs";
 await enqueue("text.digest", { text: "a" }, { maxAttempts: 1, tags: { from: "node" }, at: new Date() });
 const stop = new AbortController();
 const digest = (_, { signal }) => new Promise((_, reject) => (stop.abort(), (signal.onabort = reject)));
-await work("node", { "text.digest": digest }, { grace: 0.1, signal: stop.signal });
+await work("node", { "text.digest": { params: ["text", "seconds"], run: digest } }, { grace: 0.1, signal: stop.signal });
 """
 
 

@@ -80,6 +80,10 @@ class Project:
         assert first == second
         return thread[1], first[1]
 
+    def errors(self):
+        with closing(App(f"sqlite:///{self.folder}/jobs.db")) as app:
+            return [letter.error for letter in app.dead.list()]
+
     def imports(self):
         return len((self.folder / "imports").read_text())
 
@@ -103,28 +107,32 @@ def test_child_does_not_import_the_application_if_it_already_has_every_hook(proj
     assert (project.seen(), project.imports()) == ((["tenant"], ["tenant"]), 1)
 
 
-def test_failed_import_is_reported_once_and_the_other_hooks_are_loaded(project):
+@pytest.mark.parametrize("has_imported_others", [False, True])
+def test_job_does_not_run_without_a_hook_whose_import_fails(project, has_imported_others):
     only_once = "open('port', 'x').close()\n"
-    project.write(entry=ENTRY + only_once + hook("lost") + "import hooks", hooks=hook("tenant"))
-    (warning,) = project.work()
-    assert "hooks: lost. The reason is that the import of entry fails there with FileExistsError" in warning
-    assert project.seen() == (["lost", "tenant"], ["tenant"])
+    project.write(entry=ENTRY + hook("tenant") * has_imported_others + only_once + hook("lost"))
+
+    project.work(status=1)
+
+    errors = project.errors()
+    assert ["hook lost. The reason is that the import of entry fails there" in error for error in errors] == [True] * 2
+    assert len((project.folder / "seen").read_text().splitlines()) == 1
 
 
 def test_module_that_fails_after_its_first_hook_does_not_register_that_twice(project):
-    project.write(entry=ENTRY + "import hooks", hooks=hook("tenant") + "open('port', 'x').close()" + hook("lost"))
+    unrelated = hook("lost", "app.around_run('tasks.in_thread')")
+    project.write(entry=ENTRY + "import hooks", hooks=hook("tenant") + "open('port', 'x').close()" + unrelated)
     project.work()
     assert project.seen() == (["tenant", "lost"], ["tenant"])
 
 
 @pytest.mark.parametrize("command", [["script.py"], ["-c", "import script"]])
-def test_script_does_not_run_again_and_its_own_hooks_are_named(project, command):
-    own_hooks = hook("own") + hook("unrelated", "app.around_run('tasks.in_thread')")
-    script = "import hooks, logging\nlogging.basicConfig()\n" + COUNT_IMPORT + own_hooks + RUN_WORKER
+def test_script_does_not_run_again_for_a_hook_of_another_task(project, command):
+    unrelated = hook("unrelated", "app.around_run('tasks.in_thread')")
+    script = "import hooks, logging\nlogging.basicConfig()\n" + COUNT_IMPORT + unrelated + RUN_WORKER
     project.write(hooks=hook("tenant"), script=script)
-    (warning,) = project.python(*command)
-    assert "hooks: own. " in warning
-    assert (project.seen(), project.imports()) == ((["tenant", "own", "unrelated"], ["tenant"]), 1)
+    assert project.python(*command) == []
+    assert (project.seen(), project.imports()) == ((["tenant", "unrelated"], ["tenant"]), 1)
 
 
 def test_child_finds_a_task_that_is_made_of_another_modules_function(project):

@@ -22,6 +22,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from relet.app.handles import HandleApp
+from relet.app.option_mistakes import check_reason
 from relet.app.tasks.task import Task
 from relet.errors import StoreError, UsageError
 from relet.formats.duration import Duration
@@ -119,9 +120,9 @@ class Circuit:
         All workers see the open breaker within about a second, and running jobs continue. Raises NotFound if the
         breaker does not exist.
         """
-        self._run_operation(breakers.trip, by, reason=reason, until=until)
         if until is None:
-            self._app._option_warnings.check_reason(f"breaker {self.name}", "open", reason)
+            check_reason("open", reason)
+        self._run_operation(breakers.trip, by, reason=reason, until=until)
         self._calls.refresh()
 
     def close(self, *, by: str = "") -> None:

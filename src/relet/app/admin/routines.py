@@ -24,9 +24,11 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.app.admin.base import Handle, Handles
+from relet.app.at_commit import AtCommit, in_callers_thread
 from relet.app.enqueue import EnqueueMixin
 from relet.app.handles import HandleApp
 from relet.app.new_jobs import build_job_by_name, check_calls
+from relet.app.option_mistakes import check_reason
 from relet.app.tasks.options import CallOptions, check_option_names
 from relet.app.tasks.routine import WhenOptions, build_schedule, with_default_zone
 from relet.app.tasks.task import Call, Producer
@@ -36,12 +38,13 @@ from relet.formats.names import task_name
 from relet.formats.option_values import convert_options, storable_count
 from relet.job.job import NewJob
 from relet.operations import schedules
-from relet.operations.operation import Input, Invocation
+from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.python import run_and_count, run_operation
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus
 from relet.rules.schedules.schedule import Mode, ScheduleKind
 from relet.rules.schedules.schedule import Schedule as Definition
 from relet.store.external_tx import rollbacks
+from relet.store.external_tx.django import connection_to_commit, find_django_transaction
 from relet.store.external_tx.joined_store import acall_joined, call_joined
 from relet.store.external_tx.transactions import kind_of
 from relet.store.port.page import MAX_PAGE_SIZE
@@ -142,23 +145,27 @@ class RoutineHandle(Handle):
 
     def enable(self, *, by: str = "") -> bool:
         """Enable the periodic task, and reset its count of failures. Returns False if it was already enabled."""
-        return bool(run_and_count(self._app, self._operations.enable, by, name=self.name))
+        return self._change(self._operations.enable, by)
 
     def disable(self, reason: str = "", *, by: str = "") -> None:
         """Disable the periodic task until you call `enable`. Running jobs continue.
 
         The task then starts neither on schedule nor by a manual trigger.
         """
-        run_operation(self._app, self._operations.disable, by, name=self.name, reason=reason)
+        self._change(self._operations.disable, by, reason=reason)
 
     def pause(self, reason: str = "", *, by: str = "") -> None:
         """Pause the scheduled runs until `resume`. Manual triggers still work, and running jobs continue."""
-        run_operation(self._app, self._operations.pause, by, name=self.name, reason=reason)
-        self._app._option_warnings.check_reason(f"{self.kind} {self.name}", "pause", reason, "Call resume() to end it")
+        check_reason("pause", reason, "Give a reason, and end the pause with resume()")
+        self._change(self._operations.pause, by, reason=reason)
 
     def resume(self, *, by: str = "") -> bool:
         """Resume the periodic task from its next scheduled time. Returns False if it was not paused."""
-        return bool(run_and_count(self._app, self._operations.resume, by, name=self.name))
+        return self._change(self._operations.resume, by)
+
+    def _change(self, operation: AnyOperation, by: str, **params: str) -> bool:
+        change = partial(run_and_count, self._app, operation, by, name=self.name, **params)
+        return bool(change_schedule(self._app, self.name, None, change, 1))
 
     async def atrigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
         """The async version of `trigger`."""
@@ -166,19 +173,19 @@ class RoutineHandle(Handle):
 
     async def aenable(self, *, by: str = "") -> bool:
         """The async version of `enable`."""
-        return await self._app._threads.run(partial(self.enable, by=by))
+        return await in_callers_thread(self._app, partial(self.enable, by=by))
 
     async def adisable(self, reason: str = "", *, by: str = "") -> None:
         """The async version of `disable`."""
-        await self._app._threads.run(partial(self.disable, reason, by=by))
+        await in_callers_thread(self._app, partial(self.disable, reason, by=by))
 
     async def apause(self, reason: str = "", *, by: str = "") -> None:
         """The async version of `pause`."""
-        await self._app._threads.run(partial(self.pause, reason, by=by))
+        await in_callers_thread(self._app, partial(self.pause, reason, by=by))
 
     async def aresume(self, *, by: str = "") -> bool:
         """The async version of `resume`."""
-        return await self._app._threads.run(partial(self.resume, by=by))
+        return await in_callers_thread(self._app, partial(self.resume, by=by))
 
     async def ahistory(self, *, before: datetime | None = None, limit: int = 50) -> list[FiringInfo]:
         """The async version of `history`."""
@@ -194,7 +201,7 @@ class RoutineHandle(Handle):
         Workers register the periodic tasks (`@app.routine`) of their code in the database. The call therefore raises
         Refused if a running worker still has this one in its code, because that worker would register it again.
         """
-        run_operation(self._app, self._operations.delete, by, name=self.name)
+        self._change(self._operations.delete, by)
 
 
 class Routines(Handles[RoutineHandle]):
@@ -255,11 +262,14 @@ class ScheduleHandle(RoutineHandle):
 
         A running job goes on, and so does a flow that has saved a step. `tx` is as in `app.schedules.upsert`.
         """
-        change_schedule(self._app, self.name, tx, partial(super().delete, by=by))
+        change_schedule(self._app, self.name, tx, self._deletion(by), None)
 
     async def adelete(self, *, by: str = "", tx: object | None = None) -> None:
         """The async version of `delete`."""
-        await achange_schedule(self._app, self.name, tx, partial(super().delete, by=by))
+        await achange_schedule(self._app, self.name, tx, self._deletion(by), None)
+
+    def _deletion(self, by: str) -> Callable[[], object]:
+        return partial(run_operation, self._app, self._operations.delete, by, name=self.name)
 
 
 class _DefinitionInput(Input):
@@ -299,20 +309,18 @@ class Schedules(Handles[ScheduleHandle]):
         `report.options(queue="slow").call(7)`.
 
         Pass your connection or session as `tx` to make the change part of its transaction, which must be on the store's
-        database. Otherwise the change takes effect at once, even inside `app.bind` or Django's `atomic()`.
+        database. Inside Django's `atomic()`, the change takes effect at the commit, unless you pass `tx=False`.
 
         Raises UsageError for an invalid option, and PayloadError for arguments that do not fit the task. Raises Refused
         if a periodic task in your code (`@app.routine`) already has this name.
         """
-        return change_schedule(self._app, name, tx, partial(self._put, self._definition_of(name, call, given), by))
+        return change_schedule(self._app, name, tx, *self._upsert(self._definition_of(name, call, given), by))
 
     async def aupsert(
         self, name: str, call: Call[Any], *, by: str = "", tx: object | None = None, **given: Unpack[ScheduleOptions]
     ) -> ScheduleHandle:
         """The async version of `upsert`."""
-        return await achange_schedule(
-            self._app, name, tx, partial(self._put, self._definition_of(name, call, given), by)
-        )
+        return await achange_schedule(self._app, name, tx, *self._upsert(self._definition_of(name, call, given), by))
 
     def _definition_of(self, name: str, call: Call[Any], given: ScheduleOptions) -> Definition:
         check_option_names("app.schedules.upsert()", ScheduleOptions, given)
@@ -346,7 +354,7 @@ class Schedules(Handles[ScheduleHandle]):
         - `options`: options for each job, as `task.options` takes them, such as `{"queue": "slow"}`.
         """
         definition = self._definition_by_name(name, task, arguments, options or {}, given)
-        return change_schedule(self._app, name, tx, partial(self._put, definition, by))
+        return change_schedule(self._app, name, tx, *self._upsert(definition, by))
 
     async def aupsert_by_name(
         self,
@@ -361,7 +369,7 @@ class Schedules(Handles[ScheduleHandle]):
     ) -> ScheduleHandle:
         """The async version of `upsert_by_name`."""
         definition = self._definition_by_name(name, task, arguments, options or {}, given)
-        return await achange_schedule(self._app, name, tx, partial(self._put, definition, by))
+        return await achange_schedule(self._app, name, tx, *self._upsert(definition, by))
 
     def _definition_by_name(
         self, name: str, task: str, arguments: Mapping[str, Any], options: CallOptions, given: ScheduleOptions
@@ -386,7 +394,6 @@ class Schedules(Handles[ScheduleHandle]):
             lambda: settings.hash_key,
             settings.max_payload_bytes,
         )
-        self._app._option_warnings.check_call(task, arguments, CallOptions, options)
         return self._build(name, job, given)
 
     def list(self, *, search: str = "", after: str | None = None, limit: int | None = None) -> list[ScheduleStatus]:
@@ -407,8 +414,11 @@ class Schedules(Handles[ScheduleHandle]):
     def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
         given = convert_options(ScheduleOptions, given, self._app.clock.now)
         definition = _build_definition(name, job, given)
-        self._app._option_warnings.check_schedule(f"a schedule of {job.task}", ScheduleOptions, given)
         return with_default_zone(definition, given, cast("Any", self._app)._default_cron_zone)
+
+    def _upsert(self, definition: Definition, by: str) -> tuple[Callable[[], ScheduleHandle], ScheduleHandle]:
+        """Return the change for `change_schedule`, and its expected result."""
+        return partial(self._put, definition, by), ScheduleHandle(self._app, definition.name, changed=True)
 
     def _put(self, definition: Definition, by: str) -> ScheduleHandle:
         done = run_and_count(self._app, _PUT, by, name=definition.name, definition=definition)
@@ -443,17 +453,28 @@ def _build_definition(name: str, job: NewJob, given: ScheduleOptions) -> Definit
 T = TypeVar("T")
 
 
-def change_schedule(admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
-    """Call `change`, which runs an operation on the schedule `name`."""
+def change_schedule(admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T], expected: T) -> T:
+    """Call `change`, which runs an operation on the schedule `name`. If it must wait for a commit, return `expected`."""
     app = cast("EnqueueMixin", admin_app)
+    if tx is None and (commit := AtCommit.find(app)) is not None:
+        tx = find_django_transaction(lambda: app._transaction_writer.location)
+        if app._uses_override_store:
+            tx = connection_to_commit()
+        elif tx is None:
+            commit.run(change)
+            return expected
     if (joined := _joined(app, name, tx)) is None:
         return change()
     return call_joined(app._transaction_writer, joined, partial(_through, app, change))
 
 
-async def achange_schedule(admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T]) -> T:
+async def achange_schedule(
+    admin_app: HandleApp, name: str, tx: object | None, change: Callable[[], T], expected: T
+) -> T:
     """The async version of `change_schedule`."""
     app = cast("EnqueueMixin", admin_app)
+    if tx is None:
+        return await in_callers_thread(app, partial(change_schedule, admin_app, name, None, change, expected))
     if (joined := _joined(app, name, tx)) is None:
         return await app._threads.run(change)
     return await acall_joined(app._transaction_writer, joined, partial(_through, app, change))
@@ -466,8 +487,10 @@ def _through(app: EnqueueMixin, change: Callable[[], T], store: Store) -> T:
 
 def _joined(app: EnqueueMixin, name: str, tx: object | None) -> object | None:
     """Return the transaction in which to write, or None for the app's own connection."""
-    joined = None if tx is None else app._resolve_transaction(tx)
-    if tx is not None and app._uses_override_store:
+    if tx is None or tx is False:
+        return None
+    joined = app._resolve_transaction(tx)
+    if app._uses_override_store:
         _restore_on_rollback(app, name, tx)
     return joined
 
@@ -501,6 +524,10 @@ def _restore_schedule(store: Store, before: ScheduleRow) -> None:
     current = store.insights.schedule(definition.name)
     if current is not None and (current.disabled_at is None) != was_enabled:
         store.put_schedule(replace(definition, enabled=was_enabled, is_enabled_given=True), before.changed_by)
+    if before.paused_at is None:
+        store.resume_schedule(definition.name)
+    else:
+        store.pause_schedule(definition.name, before.paused_by or "", before.pause_reason or "")
     store.put_schedule(definition, before.changed_by)
     if was_enabled:
         store.enable_schedule(definition.name)

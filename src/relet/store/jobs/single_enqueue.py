@@ -15,6 +15,7 @@ from relet.job.unique_conflict import is_plain_duplicate
 from relet.rules.limits.limits import default_rule, in_lock_order, waiting_position
 from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.jobs.insert_params import job_params
+from relet.store.jobs.reused_keys import refuse_reused_keys
 from relet.store.jobs.unique import NeedsResolving
 from relet.store.port.values import Enqueued
 
@@ -54,6 +55,8 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
         return SingleResult(Enqueued(job.id, True), notifications)
     if outcome == "unresolved":
         return SingleResult(NeedsResolving(job.id, True))
+    if outcome == "repeat":
+        yield from refuse_reused_keys([job], {job.id: holder})
     if outcome == "repeat" or (outcome == "duplicate" and is_plain_duplicate(job, options_of(holder_options))):
         return SingleResult(Enqueued(holder, False))
     return SingleResult(None, was_cancelled=outcome == "cancelled")

@@ -14,7 +14,7 @@ from relet.store.connections.current import in_transaction
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.django import uncommitted_database
 from relet.store.port.flows import StepRecord, ValueKey, WriteMode
-from relet.work.cleanup.libraries import has_uncommitted_session, watch_session_writes
+from relet.work.cleanup.libraries import has_uncommitted_session
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -45,7 +45,6 @@ def save(app: App, session_id: bytes, record: StepRecord) -> bool:
 
 def load(app: App, job_id: bytes, key: str) -> str | None:
     """Return the JSON of a checkpoint, or None."""
-    watch_session_writes()  # A task reads its checkpoint before it writes.
     with app._shared_store.use("read") as store:
         return next((row.value for row in store.insights.values([ValueKey(job_id, CHECKPOINT_NAME, key)])), None)
 
@@ -79,7 +78,7 @@ def _other_transaction(app: App) -> str | None:
     if (alias := uncommitted_database()) is not None:
         return f"a transaction on Django's database {alias!r}"
     if has_uncommitted_session():
-        return "the transaction of a SQLAlchemy session"
+        return "the transaction of a SQLAlchemy session or connection"
     if in_transaction() and app._shared_store.transaction is None:
         return "the transaction of another app"
     return None

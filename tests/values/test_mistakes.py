@@ -1,12 +1,12 @@
-"""A doubtful value keeps working and is logged once. A wrong guess gets a hint in its error."""
+"""A value that would drop or mistime jobs is refused. Its error, like that of a wrong guess, gives the right spelling."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
 
 import pytest
 
-from relet import App, Breaker, Flow, Limit, Retry
-from relet.errors import PayloadError
+from relet import App, Breaker, Limit, Retry
+from relet.errors import PayloadError, ReletError
 from relet.testing import Harness
 from tests.values.plausible import SOON
 from tests.work.flows.conftest import one_engine
@@ -20,52 +20,54 @@ def ship(order: int = 1, **extra: object) -> None: ...
 def arrive(eta: int, **extra: object) -> None: ...
 
 
-DOUBTFUL: dict[str, Callable[[App], object]] = {
+MISTAKES: dict[str, Callable[[App], object]] = {
     "expires='1d1h'": lambda app: app.task(expires="1h")(ship).options(delay="1d").enqueue(),
     "deadline='11m'": lambda app: app.task(ship).options(deadline="1m", at=LATER).enqueue(),
-    "expires='3m'": lambda app: app.task(expires="1m", unique="{order}", debounce="2m")(ship).enqueue(),
+    "expires='3m'": lambda app: app.task(expires="1m", unique="{order}", debounce="2m")(ship),
     "expires='11m'": lambda app: app.enqueue_by_name("elsewhere", {}, expires="1m", at=LATER),
     "unique='{order}'": lambda app: app.task(unique="input.order")(ship),
     "f'{order}'": lambda app: app.task(ship).options(idempotency_key="private:{order}"),
-    "retry=3": lambda app: app.task(retry=True, at_most_once=True)(ship),
-    "cap='8h'": lambda app: app.task(retry=Retry(first="1h"))(ship),
     "outage=10": lambda app: app.task(retry=Retry(outage=True))(ship),
     "per='{order}'": lambda app: app.task(limits=[Limit("api", rate="5/s", per="minute")])(ship),
-    "max=4": lambda app: app.task(retry=Retry(backoff=[1, 5, 30]))(ship),
     "only=(OSError": lambda app: app.breaker("stripe", Breaker(only="OSError")),
-    "breaker=True is ignored": lambda app: app.queue("mail", breaker=True),
+    "Breaker(failures=5)": lambda app: app.queue("mail", breaker=True),
     "once for each task": lambda app: app.on_dead(["ship", "arrive"]),
-    "names one queue": lambda app: app.task(queue="mail,default")(ship),
-    "'mail default' names": lambda app: app.worker(queues="mail default"),
-    "'default:5' names": lambda app: app.worker(queues="default:5"),
+    "name one queue": lambda app: app.task(queue="mail,default")(ship),
+    "'mail default', which": lambda app: app.worker(queues="mail default"),
+    "'default:5', which": lambda app: app.worker(queues="default:5"),
     "mail=5,default": lambda app: app.worker(queues='["mail", "sms"]'),
     "pause(until='10m')": lambda app: app.queues["mail"].pause("10m"),
     "resume()": lambda app: app.schedules.upsert("a", app.task(ship).call(), every="1h").pause("10m"),
-    "use cron": lambda app: app.routine(every="1d", tz="Europe/Oslo")(ship),
-    "schedule of elsewhere: tz": lambda app: app.schedules.upsert_by_name("a", "elsewhere", {}, every=60, tz=UTC),
     "options(delay=…)": lambda app: app.task(ship).enqueue(countdown=60),
-    "options(at=…)": lambda app: app.task(ship).enqueue(eta="tomorrow"),
-    "runs at once": lambda app: app.task(ship).options(delay="1h")(),
+    "options(at=…)": lambda app: app.task(ship).enqueue(eta=LATER),
+    "run at once": lambda app: app.task(ship).options(delay="1h")(),
+    "Write at=": lambda app: app.task(ship).options(delay=SOON),
+    "on=(OSError": lambda app: Retry(on="OSError"),
+    "Add rate=": lambda app: Limit("plan", concurrency=4, units="{order}"),
+    "max_attempts=1000": lambda app: app.task(ship).options(max_attempts=float("inf")),
+    "open(until='10m')": lambda app: app.breaker("stripe").open("10m"),
     "args={}": lambda app: app.jobs.cancel(task="doubtful", args={}),
 }
 
 
 @one_engine
-@pytest.mark.parametrize("advice", DOUBTFUL)
-def test_doubtful_value_is_logged_once(app: App, t: Harness, caplog, advice: str):
-    DOUBTFUL[advice](app)
-    DOUBTFUL[advice](app)
+@pytest.mark.parametrize("advice", MISTAKES)
+def test_mistake_is_refused_before_it_changes_anything(app: App, t: Harness, advice: str):
+    with pytest.raises(ReletError) as raised:
+        MISTAKES[advice](app)
 
-    (message,) = caplog.messages
-    assert advice in message
-    assert "private" not in message
+    assert advice in str(raised.value)
+    assert "private" not in str(raised.value)
+    assert app.jobs.list() == []
+    assert not any(queue.paused for queue in app.queues.list())
 
 
 @one_engine
-def test_intended_values_are_not_logged(app: App, t: Harness, caplog):
+def test_intended_values_are_accepted(app: App, t: Harness, caplog):
     task = app.task(expires="1h", unique="nightly-order", queue="default mail")(ship)
     task.options(delay="1d").options(expires="2d").enqueue()
     task.options(unique="order:17", order="17", fair_by="order.eu", idempotency_key='{"order": 1}').enqueue()
+    task.options(unique="day", fair_by="1h").enqueue(eta="tomorrow")
     task.options(timeout=10**9, deadline=2**31)()
     app.worker(queues="default mail,tenant:5")
     app.task(retry=Retry(backoff=[1, 5, 30]), max_attempts=4)(arrive).enqueue(eta=5)
@@ -82,16 +84,15 @@ def test_intended_values_are_not_logged(app: App, t: Harness, caplog):
 
 
 @one_engine
-def test_step_in_a_loop_is_logged_once(app: App, t: Harness, caplog):
-    @app.task
-    def order(flow: Flow) -> None:
-        for n in range(3):
-            flow.step(ship, name=f"ship-{n}", retry=Retry(first="1h"))
+def test_list_of_waits_is_used_whole_unless_the_attempts_are_stated(app: App, t: Harness):
+    def fail() -> None:
+        raise KeyError
 
-    order.enqueue()
-    t.run_until_idle()
+    policies = {"omitted": Retry(backoff=[1, 5, 30, 60]), "stated": Retry(2, backoff=[1, 5, 30, 60])}
+    jobs = [app.task(name=name, retry=retry)(fail).enqueue() for name, retry in policies.items()]
+    t.run_until_idle(skip_ahead=True)
 
-    assert len(caplog.messages) == 1
+    assert [len(job.attempts) for job in jobs] == [5, 2]
 
 
 GUESSES: dict[str, Callable[[App], object]] = {

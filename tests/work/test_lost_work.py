@@ -1,0 +1,187 @@
+"""A job whose writes or calls were lost does not succeed, and correct code that looks alike still does."""
+
+import asyncio
+import gc
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from sqlalchemy import Engine, create_engine, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+
+from relet import App, AsyncFlow, Context
+from relet.errors import UsageError
+from relet.testing import relet_test
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+INSERT = text("insert into payments values (1, 100)")
+
+
+class Base(DeclarativeBase): ...
+
+
+class Payment(Base):
+    __tablename__ = "payments"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    cents: Mapped[int]
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Base.metadata.create_all(engine)
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def session(engine: Engine):
+    session = scoped_session(sessionmaker(engine))
+    yield session
+    session.remove()
+
+
+def run(app: App, function):
+    with relet_test(app, errors="ignore") as t:
+        job = app.task(name="work")(function).enqueue()
+        t.run_until_idle(skip_ahead=True)
+        return job.state, len(job.attempts), job.info().error or ""
+
+
+def payments(engine: Engine) -> int:
+    with engine.connect() as connection:
+        return connection.scalar(text("select count(*) from payments"))
+
+
+WRITES = {
+    "add": lambda session: session.add(Payment(id=1, cents=100)),
+    "flush": lambda session: (session.add(Payment(id=1, cents=100)), session.flush()),
+    "statement": lambda session: session.execute(INSERT),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("hook_ends_with", [None, "remove", "rollback", "commit"])
+def test_job_succeeds_only_if_its_session_is_committed(engine, session, write, hook_ends_with):
+    app = App()
+    if hook_ends_with:
+
+        @app.around_run
+        def end_session():
+            yield
+            getattr(session, hook_ends_with)()
+
+    def work() -> None:
+        WRITES[write](session)
+
+    state, attempts, error = run(app, work)
+
+    is_saved = hook_ends_with == "commit"
+    assert (state, attempts, payments(engine)) == (("succeeded", 1, 1) if is_saved else ("dead", 1, 0))
+    assert is_saved or "session.commit()" in error
+
+
+@pytest.mark.parametrize("end", ["rollback", "close"])
+def test_task_can_discard_its_writes_on_purpose(session, end):
+    def work() -> None:
+        session.execute(INSERT)
+        getattr(session, end)()
+
+    assert run(App(), work)[0] == "succeeded"
+
+
+def test_open_session_that_has_only_read_or_autocommitted_loses_nothing(engine, session):
+    autocommit = sessionmaker(engine.execution_options(isolation_level="AUTOCOMMIT"))()
+
+    def work() -> None:
+        autocommit.add(Payment(id=1, cents=100))
+        autocommit.flush()
+        session.get(Payment, 1).cents = 100
+
+    assert run(App(), work)[0] == "succeeded"
+    assert payments(engine) == 1
+
+
+def test_failed_commit_in_a_hook_makes_a_dead_letter_without_a_retry(session):
+    app = App()
+
+    @app.around_run
+    def transaction():
+        with session.begin():
+            yield
+
+    def work() -> None:
+        session.add(Payment(id=1, cents=None))
+
+    state, attempts, error = run(app, work)
+
+    assert (state, attempts) == ("dead", 1)
+    assert "IntegrityError" in error
+
+
+def test_lost_writes_fail_their_test(session):
+    app = App()
+
+    @app.task
+    def work() -> None:
+        session.execute(INSERT)
+
+    with relet_test(app, errors="raise") as t:
+        work.enqueue()
+        with pytest.raises(Exception, match="uncommitted writes"):
+            t.run_until_idle()
+
+
+def test_checkpoint_is_refused_only_after_an_uncommitted_write_of_a_connection(engine):
+    def work(ctx: Context) -> None:
+        with engine.begin() as connection:
+            connection.execute(text("select * from payments"))
+            ctx.checkpoint(1)
+            connection.execute(INSERT)
+            with pytest.raises(UsageError, match="skip that work"):
+                ctx.checkpoint(2)
+        ctx.checkpoint(3)
+
+    assert run(App(), work)[0] == "succeeded"
+
+
+@pytest.mark.parametrize("dropped", ["aenqueue", "aemit", "send", "step"])
+def test_call_without_await_fails_its_job(dropped):
+    app = App()
+
+    @app.task
+    async def send() -> None: ...
+
+    async def job() -> None:
+        {"aenqueue": send.aenqueue, "aemit": lambda: app.aemit("paid"), "send": send}[dropped]()
+
+    async def in_flow(flow: AsyncFlow) -> None:
+        flow.step(send.call())  # relet: ok
+
+    state, attempts, error = run(app, in_flow if dropped == "step" else job)
+
+    assert (state, attempts) == ("dead", 1)
+    assert f"await {dropped}(" in error
+
+
+def test_other_coroutines_do_not_fail_a_job():
+    app = App()
+
+    @app.task
+    async def send() -> None: ...
+
+    garbage = [[send()]]
+    garbage[0].append(garbage[0])
+
+    async def work() -> None:
+        garbage.clear()
+        gc.collect()  # This finds the coroutine that earlier code has dropped.
+        asyncio.sleep(0)
+        send().close()
+        cancelled = asyncio.create_task(send.aenqueue())
+        cancelled.cancel()
+        with suppress(asyncio.CancelledError):
+            await cancelled
+
+    assert run(app, work)[0] == "succeeded"
