@@ -13,7 +13,7 @@ from tests.app.test_django import project, use_database
 __all__ = ["project"]
 
 
-def test_cancelling_a_job_raises_instead_of_hanging_while_django_holds_the_sqlite_write_lock(tmp_path: Path) -> None:
+def test_pausing_a_queue_raises_instead_of_hanging_while_django_holds_the_sqlite_write_lock(tmp_path: Path) -> None:
     options = {"transaction_mode": "IMMEDIATE"}
     use_database(ENGINE="django.db.backends.sqlite3", NAME=str(tmp_path / "django.db"), OPTIONS=options)
     with App(url()) as app:
@@ -21,7 +21,7 @@ def test_cancelling_a_job_raises_instead_of_hanging_while_django_holds_the_sqlit
 
         with transaction.atomic():
             with pytest.raises(UsageError, match="this call would wait forever"):
-                job.cancel()
-            transaction.on_commit(job.cancel)
+                app.queues["default"].pause()
+            job.cancel()
 
         assert job.state == "cancelled"

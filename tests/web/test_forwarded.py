@@ -17,7 +17,7 @@ from relet.web.visitor import Role
 API = "/api/v1"
 PAGES = "/admin/workers"
 FORWARDED = {"x-forwarded-for": "203.0.113.9"}
-FORWARDING_HEADERS = ("Forwarded", "X-Forwarded-For")
+FORWARDING_HEADERS = ("Forwarded", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Via", "CF-Connecting-IP")
 
 
 def client_of(app: App, address: str = "127.0.0.1") -> TestClient:

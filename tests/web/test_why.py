@@ -44,6 +44,5 @@ def test_api_can_remove_tenant_weights_and_queue_limits(app: App, open_site: Tes
     assert open_site.post(f"{API}/queues/mail/unlimit", json={}).json()["limit"] is None
     write_declarations(app)
     assert app.queues["mail"].status().concurrency is None, "the operator's override wins"
-    assert open_site.post(f"{API}/queues/mail/unlimit", json={"forget": True}).json()["limit"] is None
-    write_declarations(app)
+    assert open_site.post(f"{API}/queues/mail/unlimit", json={"forget": True}).json()["limit"] == "2 at once"
     assert app.queues["mail"].status().concurrency == 2

@@ -201,10 +201,10 @@ def test_used_up_budget_stops_a_continuous_job_until_it_is_lifted(store: Store, 
 
 
 @pytest.mark.parametrize("target", BUDGET_TARGETS)
-def test_continuous_job_keeps_running_if_an_operator_has_ended_the_pause_of_its_budget(store: Store, target: str):
-    overspend(store, target)
-    assert store.resume_limit("llm", "", "ann") if target == "paused limit" else store.resume_queue("default")
-    assert trim(store) == {}
+def test_resume_does_not_let_a_continuous_job_exceed_its_budget(store: Store, target: str):
+    _, claim = overspend(store, target)
+    _ = store.resume_limit("llm", "", "ann") if target == "paused limit" else store.resume_queue("default")
+    assert trim(store) == {claim.job_id: "budget 'claude' is used up"}
 
 
 def test_continuous_job_keeps_running_while_only_an_operator_has_paused_its_queue(store: Store):

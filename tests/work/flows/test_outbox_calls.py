@@ -143,7 +143,8 @@ def test_calls_in_the_outbox_keep_their_order_whatever_their_clocks_say(echo, t,
 
 @pytest.mark.parametrize("key", ["idempotency_key", "unique"])
 def test_id_of_a_duplicate_leads_to_the_first_job_until_that_is_deleted(app, echo, t, bed, outbox, key):
-    first, again = (outbox.enqueue(echo.options(**{key: "7"}), text) for text in ("first", "again"))
+    texts = ("first", "again" if key == "unique" else "first")
+    first, again = (outbox.enqueue(echo.options(**{key: "7"}), text) for text in texts)
     outbox.relay()
     children = [echo.options(after=again).enqueue("child"), outbox.enqueue(echo.options(after=again), "child")]
     outbox.relay()
