@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from relet.errors import NotFound, UsageError
 from relet.formats.duration import Duration, to_us
 from relet.job.job import NewBatch, NewJob, options_of
-from relet.store.db.db_connection import SqlScript, SqlStep
+from relet.store.db.db_connection import Params, SqlScript, SqlStep
 from relet.store.external_tx.django import connection_to_commit, find_django_transaction, run_in_orm_thread
 from relet.store.jobs.enqueue import save_aliases
 from relet.store.port.values import Enqueued
@@ -106,5 +106,5 @@ async def in_callers_thread(app: object, call: Callable[[], T]) -> T:
     return await (run_in_orm_thread(call) if await owner._is_in_django_transaction(None) else owner._threads.run(call))
 
 
-def _request_cancels(rows: Sequence[dict[str, object]]) -> SqlScript[None]:
+def _request_cancels(rows: Sequence[Params]) -> SqlScript[None]:
     yield SqlStep("cancel_request", rows)
