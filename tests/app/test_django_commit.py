@@ -8,7 +8,7 @@ from asgiref.sync import async_to_sync
 from django.db import transaction
 
 from relet import App, Flow
-from relet.errors import UsageError
+from relet.errors import Refused, UsageError
 from tests.app.test_django import app as app_in_djangos_database
 from tests.app.test_django import project, use_database
 
@@ -56,6 +56,18 @@ def test_duplicate_that_waited_for_the_commit_leads_to_the_first_job(apart: App)
             task.options(on_conflict="raise").enqueue(7)
 
     assert duplicate.info().id == first.id
+
+
+def test_job_that_is_refused_after_the_commit_is_a_dead_letter_and_spares_the_others(apart: App):
+    task = apart.task(remind)
+    task.options(idempotency_key="a").enqueue(1)
+    apart.queues["closed"].close()
+    with transaction.atomic():
+        with pytest.raises(Refused, match="closed"):
+            task.options(queue="closed").enqueue(2)
+        jobs = [task.options(idempotency_key="a").enqueue(3), task.enqueue(4)]
+
+    assert [job.state for job in jobs] == ["dead", "ready"]
 
 
 def test_event_waits_for_the_commit_of_another_database(apart: App):
@@ -129,8 +141,6 @@ def test_change_follows_the_transaction_on_another_database(apart: App, check):
 
 def test_routine_is_triggered_at_the_commit(apart: App):
     routine = apart.routine(cron="0 0 1 1 *")(remind)
-    with apart.worker():
-        pass
     with rolled_back():
         routine.enqueue()
     with transaction.atomic():

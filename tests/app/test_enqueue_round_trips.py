@@ -94,6 +94,7 @@ def test_ordinary_enqueue_in_a_sqlalchemy_session_takes_one_round_trip(
     engine = create_engine(url, poolclass=NullPool, connect_args={"prepare_threshold": None})
     with Session(engine) as session, app.bind(session):
         assert traffic_by_kind(proxy, kinds) == dict.fromkeys(EVERYDAY, ONE) | {"fair share": (3, 3), "many": (4, 4)}
+        session.rollback()
 
 
 @pytest.mark.usefixtures("kinds")

@@ -54,7 +54,7 @@ def run_program(shop, send, prefix, program, *, is_atomic):
     if is_atomic:
         SessionInterpreter(shop, send, prefix, shop.scoped or shop.db.session).run(program)
         return []
-    plain = PlainInterpreter(shop, send, prefix, shop.scoped or shop.sessions())
+    plain = PlainInterpreter(shop, send.options(tx=False), prefix, shop.scoped or shop.sessions())
     plain.run(program)
     plain.commit()  # Difference 1.
     return plain.rolled_back_jobs  # Difference 3.

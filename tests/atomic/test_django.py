@@ -146,6 +146,7 @@ class Orders(TestCase):
         self.assertEqual((Payment.objects.count(), len(jobs_of_test().enqueued(ship))), (1, 1))
 
     def test_djangos_task_is_atomic_and_its_signal_is_outside(self):
+        jobs_of_test(errors="ignore")
         order = Order.objects.create(cents=1)
         def note(task_result, **_):
             Order.objects.create(cents=2 if task_result.status == "FAILED" else 3)

@@ -129,18 +129,6 @@ def test_listener_of_after_commit_can_enqueue_in_an_atomic_task(one_shop, t):
     assert [job.info().args for job in t.enqueued(shop.ship)] == [{"n": 1}]
 
 
-@pytest.mark.parametrize("ending", ["commit", "rollback", "close"])
-def test_enqueue_after_the_last_commit_is_warned_of_if_closing_discards_it(one_shop, caplog, ending):
-    with one_shop.sessions() as session, one_shop.app.bind(session):
-        one_shop.ship.enqueue()
-        session.commit()
-        one_shop.ship.enqueue()
-        getattr(session, ending)()
-    one_shop.request(one_shop.ship.enqueue, commits=False)
-
-    assert caplog.text.count("after that session's last commit") == (ending != "commit")
-
-
 def test_commit_without_an_answer_uses_no_attempt_and_is_undone_with_its_flow(one_shop, t):
     shop = one_shop
     answers_to_lose = [1]

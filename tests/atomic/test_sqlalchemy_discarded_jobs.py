@@ -123,6 +123,22 @@ def test_first_enqueue_in_a_session_of_no_database_knows_of_its_rows(shared_url,
         app.task(name="ship")(lambda: None).options(tx=session).enqueue()
 
 
+def test_closing_a_connection_with_only_an_enqueue_raises(shared_url):
+    engine = create_engine(with_driver(shared_url))
+    with App(shared_url) as app:
+        ship = app.task(name="ship")(lambda: None)
+        for end in ("commit", "rollback", "in_transaction"):
+            is_lost = end == "in_transaction"
+            with (
+                pytest.raises(UsageError, match="without a commit") if is_lost else nullcontext(),
+                engine.connect() as tx,
+            ):
+                ship.options(tx=tx).enqueue()
+                getattr(tx, end)()
+        assert (len(app.jobs.list()), engine.pool.checkedout()) == (1, 0)
+    engine.dispose()
+
+
 def test_enqueue_beside_uncommitted_writes_is_refused_unless_it_asks_to_be_at_once(shop):
     def handle():
         session = shop.sessions()

@@ -1,5 +1,6 @@
 """Test migration from other queues: hints for their API names, and importing the schedules of a real Celery app."""
 
+import re
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -48,7 +49,9 @@ def test_celery_import_command_converts_schedules_to_runnable_relet_code(tmp_pat
     assert done.stdout.count("# NOT IMPORTED") == 4, done.stdout
     assert "left out: priority" in done.stdout
     assert "cron='30 7 * * 1#1', tz='Europe/Oslo'" in done.stdout
-    assert "every=300, overlap='allow', options={'queue': 'fast', 'expires': 60}" in done.stdout
+    assert re.search(
+        r"every=300, anchor='[^']+', overlap='allow', options={'queue': 'fast', 'expires': 60}", done.stdout
+    )
     with App("sqlite:///:memory:") as app:
         exec(done.stdout, {"app": app})
         assert {one.name: (one.queue, one.args) for one in app.schedules.list()} == {

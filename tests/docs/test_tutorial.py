@@ -81,6 +81,12 @@ def _environment() -> dict[str, str]:
     return {**kept, "PYTHONUNBUFFERED": "1"}
 
 
+def has_store(folder: Path) -> bool:
+    """Return whether the worker has created the tables, which a command that only reads does not do."""
+    command = [sys.executable, "-m", "relet", "workers", "ls"]
+    return warm.run(command, cwd=folder, env=_environment(), capture_output=True, check=False).returncode == 0
+
+
 def leases(folder: Path, worker_name: str) -> list[dict[str, Any]]:
     held = json.loads(relet(folder, "leases", "--json", talk=False))["leases"]
     return [lease for lease in held if lease["worker"] == worker_name and lease["percent"]]
@@ -109,7 +115,7 @@ def test_output_shown_in_the_tutorial_matches_what_the_commands_really_print(tmp
     (tmp_path / "tasks.py").write_text(tasks, "utf-8")
 
     with worker(tmp_path, "--worker", "first") as first:
-        until((tmp_path / "relet.db").exists, SECONDS)
+        until(lambda: has_store(tmp_path), SECONDS)
         until(lambda: json.loads(relet(tmp_path, "workers", "ls", "--json", talk=False))["workers"], SECONDS)
         follow("relet enqueue send_invoice order_id=7")
         job_id = follow("relet enqueue convert").splitlines()[1]

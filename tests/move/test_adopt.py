@@ -81,6 +81,26 @@ def test_worker_stays_healthy_and_starts_once_the_copy_is_adopted(cli: Cli, copy
 
 
 @pytest.mark.slow
+def test_worker_that_outlives_a_restore_waits_for_the_adoption(cli: Cli, new_store: NewStore):
+    url = new_store("postgres")
+    events: list[str] = []
+    with App(url) as app:
+        mail = app.task(name="mail")(lambda: None)
+        with app.worker(emit=lambda event, /, **_: events.append(event)):
+            mail.enqueue().result("45s")
+            dump = subprocess.check_output([find_binaries() / "pg_dump", "--schema=relet", url])
+            restore = b"alter schema relet rename to relet_old;\n" + dump
+            subprocess.run([find_binaries() / "psql", "-1q", url], input=restore, check=True, capture_output=True)
+            job = mail.enqueue()
+            until(lambda: "store.copy" in events)
+            assert job.state == "ready"
+
+            cli("adopt", "--url", url)
+
+            job.result("45s")
+
+
+@pytest.mark.slow
 def test_status_health_and_metrics_call_a_copy_critical_but_probes_pass(cli: Cli, copy: str):
     first, *_ = cli("status", "--url", copy, "--json").json["problems"]
     assert (first["kind"], first["severity"]) == ("store_is_copy", "critical")
@@ -462,6 +482,22 @@ def test_restore_refuses_an_open_store_and_a_file_that_is_no_backup(cli: Cli, ba
 
     assert count_jobs(URL) == 2
     assert not [*Path().glob("*replaced*"), *Path().glob(".relet-restore*")]
+
+
+def test_restore_refuses_another_stores_backup_and_a_store_that_nothing_names(cli: Cli, backup: str, monkeypatch):
+    add_job("sqlite:///other.db")
+    assert "another store" in cli("restore", backup, "--url", "sqlite:///other.db").err
+    App("sqlite:///empty.db").open().close()
+    assert cli("restore", backup, "--url", "sqlite:///empty.db").status == Exit.OK
+    monkeypatch.delenv("RELET_URL")
+    assert "--url" in cli("restore", backup).err
+    assert not Path("relet.db").exists()
+
+
+def test_staging_does_not_rotate_the_backups_of_its_original(cli: Cli, backup: str, monkeypatch):
+    monkeypatch.setenv("RELET_COPY_NAME", "staging")
+    assert cli("backup", "backups", "--keep", "1", "--json").json["file"][-11:] != backup[-11:]
+    assert Path(backup).exists()
 
 
 def test_restore_for_staging_neither_replaces_production_nor_adopts(

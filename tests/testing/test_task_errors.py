@@ -200,6 +200,8 @@ def test_script(tmp_path):
     assert "real store" in run()
     assert "real store" in run(cwd=tmp_path)
     assert "real store" in run("'sqlite:///relative.db'")
+    command = subprocess.run([sys.executable, "-m", "relet", "enqueue", "mail"], capture_output=True, text=True)
+    assert "real store" in command.stderr
     assert run(env=os.environ | {"RELET_URL": f"sqlite:///{tmp_path}/own.db"}) == ""
 """
 

@@ -7,12 +7,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from sqlalchemy import Engine, create_engine, text
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+from sqlalchemy import Engine, NullPool, create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from relet import App, AsyncFlow, Context
-from relet.errors import UsageError
+from relet.errors import JobFailed, UsageError
 from relet.testing import relet_test
+from tests.atomic.orms import with_driver
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 INSERT = text("insert into payments values (1, 100)")
@@ -82,13 +84,55 @@ def test_job_succeeds_only_if_its_session_is_committed(engine, session, write, h
     assert is_saved or "session.commit()" in error
 
 
-@pytest.mark.parametrize("end", ["rollback", "close"])
-def test_task_can_discard_its_writes_on_purpose(session, end):
-    def work() -> None:
-        session.execute(INSERT)
-        getattr(session, end)()
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize(("end", "state"), [("nothing", "dead"), ("rollback", "succeeded"), ("raise", "succeeded")])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_closing_a_session_discards_writes_only_on_purpose(engine, write, end, state, is_async):
+    def use(session) -> None:
+        WRITES[write](session)
+        if end == "raise":
+            raise KeyError
+        if end == "rollback":
+            session.rollback()
 
-    assert run(App(), work)[0] == "succeeded"
+    def work() -> None:
+        with suppress(KeyError), Session(engine) as session:
+            use(session)
+
+    async def async_work() -> None:
+        async_engine = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"), poolclass=NullPool)
+        with suppress(KeyError):
+            async with AsyncSession(async_engine) as session:
+                await session.run_sync(use)
+
+    assert run(App(), async_work if is_async else work)[0] == state
+
+
+@pytest.mark.parametrize(
+    ("statements", "state"),
+    [
+        ([INSERT.text], "dead"),
+        (["update payments set cents = 1"], "succeeded"),
+        (["create temp table report (n)", "insert into report values (1)"], "succeeded"),
+    ],
+)
+def test_closing_a_connection_fails_the_job_only_if_that_loses_rows(engine, statements, state):
+    def work() -> None:
+        with engine.connect() as connection:
+            for statement in statements:
+                connection.execute(text(statement))
+
+    assert run(App(), work)[0] == state
+
+
+def test_job_does_not_succeed_with_an_uncommitted_enqueue(shared_url):
+    engine = create_engine(with_driver(shared_url), poolclass=NullPool)
+    session = Session(engine)
+    with App(shared_url) as app:
+        mail = app.task(name="mail")(lambda: None)
+        job = app.task(name="work")(lambda: mail.options(tx=session).enqueue() and None).enqueue()
+        with app.worker(), pytest.raises(JobFailed, match="uncommitted writes"):
+            job.result("30s")
 
 
 def test_open_session_that_has_only_read_or_autocommitted_loses_nothing(engine, session):

@@ -10,12 +10,15 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from relet.errors import NotFound, UsageError
+from relet.errors import NotFound, Refused, UsageError
 from relet.formats.duration import Duration, to_us
+from relet.formats.textsafe import describe
 from relet.job.job import NewBatch, NewJob, options_of
+from relet.logs import get_logger
 from relet.store.db.db_connection import Params, SqlScript, SqlStep
 from relet.store.external_tx.django import connection_to_commit, find_django_transaction, run_in_orm_thread
 from relet.store.jobs.enqueue import save_aliases
+from relet.store.port.inbox import OutboxEntry
 from relet.store.port.values import Enqueued
 
 if TYPE_CHECKING:
@@ -58,11 +61,24 @@ class AtCommit:
                 "jobs are stored elsewhere, so a duplicate is found only after the commit. Nothing was enqueued. Use "
                 "on_conflict='existing', or pass tx=False to enqueue at once."
             )
+        with self._app._shared_store.use("read") as store:  # After the commit, it would be too late to refuse.
+            if closed := store.closed_queues({job.queue for job in jobs}):
+                raise Refused(f"The queue {min(closed)!r} is closed to new jobs. Nothing was enqueued.")
         self.run(partial(self._write, jobs, batches))
         return [Enqueued(job.id, True) for job in jobs]
 
     def _write(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> None:
-        answers = self._app._commit(jobs, batches)
+        try:
+            answers = self._app._commit(jobs, batches)
+        except (Refused, NotFound, UsageError) as error:
+            # Raising would make Django skip the commit's remaining callbacks, and so lose their jobs.
+            problem = f"refused after the commit of its transaction: {describe(error)}"
+            with self._app._shared_store.use() as store:
+                store.reject_relayed(self._app.ids.job().hex(), OutboxEntry(list(jobs), list(batches)), problem)
+            get_logger().error(
+                "a job of %s is a dead letter, because it was %s", jobs[0].task if jobs else "a batch", problem
+            )
+            return
         if any(job.id != answer.job_id for job, answer in zip(jobs, answers, strict=True)):
             with self._app._shared_store.use() as store:
                 store.write_values(partial(save_aliases, jobs, answers))

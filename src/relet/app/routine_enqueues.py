@@ -59,9 +59,11 @@ def _is_plain_call(app: EnqueueMixin, job: NewJob) -> bool:
 
 
 def _trigger(app: App, routine: str, job: NewJob) -> None:
+    trigger = partial(app.routines[routine].trigger, job_id=UUID(bytes=job.id))
     try:
-        app.routines[routine].trigger(job_id=UUID(bytes=job.id))
-    except NotFound:  # No worker has declared the routine yet, so it has no runs.
-        app._commit([job], ())
-    else:
-        app._test_store.after_write([Enqueued(job.id, True)])
+        trigger()
+    except NotFound:  # No worker has declared the routine yet.
+        with app._shared_store.use() as store:
+            store.put_schedule(app._declared_schedules[routine], app._audit_user(""))
+        trigger()
+    app._test_store.after_write([Enqueued(job.id, True)])

@@ -13,8 +13,9 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Protocol, cast
 
-from relet.app.under_test import is_test_running, remove_rolled_back_jobs
+from relet.app.under_test import remove_rolled_back_jobs
 from relet.runtime.forksafe import ProcessLock
+from relet.settings.real_store import is_test_running
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.django import (
     OrmConnections,

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
 from relet.settings import Settings
+from relet.settings.real_store import refuse_inherited_store
 from relet.store.node_status import stale_read_reason
-from relet.store.open import open_store, sqlite_file
+from relet.store.open import open_store, sqlite_file, working_folder
 from relet.store.port.store import Store
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ def open_target_store(settings: Settings, out: Output, *, create: bool = False) 
     A SQLite file is created or migrated only if `create` is true. Otherwise a mistyped path would look like an empty
     database, and a look at the store with a new release would upgrade it.
     """
+    refuse_inherited_store(settings, working_folder())
     if not create:
         _refuse_missing_file(settings)
     with closing(open_store(settings.url, keys=settings.keys, migrates=create)) as store:

@@ -39,7 +39,7 @@ def test_limits_commands_accept_several_limit_names_at_once(cli: Cli, shop: Samp
         assert said in ran.err
         assert [one["name"] for one in ran.json["limits"]] == ["stripe", "mailer"]
         assert all(conforms(one, LimitInfo) for one in ran.json["limits"])
-    assert {row.rule.active for row in shop.store.insights.limits()} == {False}
+    assert {row.name: row.rule.concurrency for row in shop.store.insights.limits()} == {"stripe": 1, "mailer": 5}
 
 
 def test_no_limit_is_paused_when_one_of_the_given_names_is_unknown(cli: Cli, shop: SampleStore) -> None:

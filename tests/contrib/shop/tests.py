@@ -31,6 +31,9 @@ def ended(result):
 
 
 class Backend(TestCase):
+    def setUp(self):
+        jobs_of_test(errors="ignore")
+
     def test_task_can_read_the_database_rows_that_the_django_test_created(self):
         result = tasks.charge.enqueue(Order.objects.create().pk)
         assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)

@@ -26,6 +26,9 @@ def finished(result):
 
 
 class InlineTests(TestCase):
+    def setUp(self):
+        jobs_of_test(errors="ignore")
+
     def test_inline_setting_runs_a_job_and_its_retries_during_enqueue(self):
         with self.settings(RELET={"inline_tests": True}):
             result = tasks.fail_without_policy.enqueue()
@@ -65,20 +68,24 @@ class InlineTests(TestCase):
 
 
 class TaskErrors(TestCase):
-    def test_exception_is_logged_by_default(self):
+    def test_exception_is_logged_on_request(self):
+        jobs_of_test(errors="report")
         with self.assertLogs("relet.testing") as log:
             finished(tasks.divide.enqueue(1, 0))
         assert "ZeroDivisionError" in log.output[0]
 
-    def test_one_test_can_raise_or_ignore_exceptions(self):
+    def test_exception_is_raised_unless_the_test_ignores_it(self):
         tasks.divide.enqueue(1, 0)
         with pytest.raises(ZeroDivisionError):
-            jobs_of_test(errors="raise").run_until_idle()
+            jobs_of_test().run_until_idle()
         jobs_of_test(errors="ignore")
         assert finished(tasks.divide.enqueue(1, 0)).status == "FAILED"
 
 
 class Options(TestCase):
+    def setUp(self):
+        jobs_of_test(errors="ignore")
+
     def test_retry_option_of_the_backend_overrides_the_default_of_one_attempt(self):
         assert finished(tasks.fail_without_policy.enqueue()).attempts == 3
 
@@ -110,6 +117,9 @@ class Options(TestCase):
 
 
 class Results(TestCase):
+    def setUp(self):
+        jobs_of_test(errors="ignore")
+
     def test_task_waiting_for_a_retry_has_status_ready_and_lists_the_previous_error(self):
         result = tasks.fail_once.enqueue()
         jobs_of_test().run_until_idle()

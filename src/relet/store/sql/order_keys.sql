@@ -79,7 +79,7 @@ for update skip locked;
 -- name: order_head_options
 -- tags: bulk
 select l.key, (select j.options from relet.job j where j.id = l.job_id)
-from relet.order_line l where l.key = :key and l.job_id is not null;
+from relet.order_line l where l.key = :key;
 
 -- name: order_heads
 -- Return a page of order keys, each with its head, whether that job is dead, and whether it has finished or been

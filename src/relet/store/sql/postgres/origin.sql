@@ -14,3 +14,8 @@ where database_id is null and current_setting('server_version_num')::integer >= 
 
 -- name: origin_record_home
 select relet.record_home(), relet.advance_sequences();
+
+-- name: is_at_home
+-- tags: macro
+-- This is the part of `is_copy` that is cheap enough for every claim.
+not exists (select 1 from relet.origin o where o.marker_id <> to_regtype('relet.origin_marker')::oid)
