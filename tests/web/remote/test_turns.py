@@ -373,9 +373,9 @@ def test_remote_worker_gets_an_encrypted_job_only_from_a_server_that_can_decrypt
         child = draw.options(after=job).enqueue()
         assert (site.take(session), job.info().claims) == ([], 0)
         assert keyed.take(session) == keyed.take(session) != []
-        assert (site.take(session), job.info().attempts) == ([], 0)
-        site.advance(5)
-        (got,) = keyed.take(session, wait=20)
+        with pytest.raises(AssertionError, match="RELET_KEYS"):  # It would have to write why it gives the job back.
+            site.take(session)
+        (got,) = keyed.take(session)
         keyed.post(session, say=[of(got, n=0, log="secret")], done=[of(got, result=got["args"]["path"])])
         session = keyed.open("draw")
         assert keyed.take(session)[0]["parents"][0]["result"] == "secret"

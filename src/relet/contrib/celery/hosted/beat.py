@@ -33,19 +33,31 @@ def coordinate(bridge: Bridge, service: Any) -> None:
         times = SharedTimes(bridge, scheduler)
         wrap_scheduler(scheduler, tick=times.tick, is_due=times.is_due, apply_entry=times.apply_entry)
     elif not has_own_lock(scheduler):
-        turns = HostedBeat(bridge, service.get_scheduler)
-        wrap_scheduler(scheduler, tick=partial(_tick_in_turn, turns), close=partial(_close, turns))
+        turns = Turns(HostedBeat(bridge, service.get_scheduler))
+        wrap_scheduler(scheduler, tick=turns.tick, close=turns.close)
     wrap_scheduler(scheduler, tick=_tick_despite_outage)
 
 
-def _tick_in_turn(turns: HostedBeat, _own_tick: object) -> float:
-    return turns.tick()
+class Turns:
+    """Replaces a scheduler's ticks with those of a `HostedBeat`."""
 
+    def __init__(self, hosted: HostedBeat) -> None:
+        self._hosted = hosted
+        self._is_ticking = False
 
-def _close(turns: HostedBeat, close: Callable[[], None]) -> None:
-    with suppress(StoreError):  # The lock expires by itself.
-        turns.close()
-    close()
+    def tick(self, _own_tick: object) -> float:
+        self._is_ticking = True
+        try:
+            return self._hosted.tick()
+        finally:
+            self._is_ticking = False
+
+    def close(self, close: Callable[[], None]) -> None:
+        # Beat's handler of SIGTERM may have interrupted a call of the store. Beat closes again when the tick has ended.
+        if not self._is_ticking:
+            with suppress(StoreError):  # The lock expires by itself.
+                self._hosted.close()
+            close()
 
 
 def _tick_despite_outage(tick: Callable[..., float | None], *args: Any, **options: Any) -> float | None:
