@@ -316,7 +316,7 @@ def test_flow_that_wakes_from_sleep_runs_before_jobs_that_were_enqueued_while_it
     def other() -> None:
         order.append("other")
 
-    @app.task(unique="one", on_conflict="replace")
+    @app.task(unique="one", on_conflict="replace", rerun=False)
     def sleeps(flow: Flow, word: str) -> None:
         flow.sleep("1m")
         order.append(word)
