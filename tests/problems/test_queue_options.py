@@ -166,7 +166,7 @@ def test_command_sets_the_max_wait_and_the_page_shows_and_removes_it(shop: Shop,
         (form_of_max_wait,) = (form for form in page.split("<form") if 'name="max_wait"' in form)
         assert 'name="concurrency"' not in form_of_max_wait, "setting one must leave the other to the code"
         csrf = re.findall(r'name="csrf" value="(.*?)"', page)[0]
-        form = {"csrf": csrf, "name": "mail", "filled": "max_wait", "max_wait": ""}
+        form = {"csrf": csrf, "name": "mail", "shown:max_wait": "5m", "max_wait": ""}
         site.post("/admin/workers/do/queues.limit", data=form)
     assert shown(shop) == (None, None)
 

@@ -17,6 +17,8 @@ from relet.web.problem import HttpProblem
 MEDIA_TYPES = {
     "relet.css": "text/css; charset=utf-8",
     "charts.css": "text/css; charset=utf-8",
+    "morphdom-2.7.8.min.js": "text/javascript; charset=utf-8",
+    "morph.js": "text/javascript; charset=utf-8",
     "relet.js": "text/javascript; charset=utf-8",
     "keys.js": "text/javascript; charset=utf-8",
     "search.js": "text/javascript; charset=utf-8",

@@ -398,6 +398,9 @@ def test_submitting_a_filter_form_lists_only_the_matching_rows(new_page: NewPage
     page.goto(f"{served}/routines")
     send(page, "routines:form", search="-bob")
     assert page.locator("#schedules tbody tr").count() == 1
+    page.goto(f"{served}/queues")
+    send(page, "queues:form", search="FILTER")
+    assert [row.get_attribute("data-k") for row in page.locator("tbody tr").all()] == ["filtered"]
     form(page, "base:form#2").locator("input").fill("queue:filtered")
     with page.expect_navigation():
         page.keyboard.press("Enter")
@@ -525,7 +528,8 @@ def test_rejected_form_can_be_corrected_and_resubmitted(new_page: NewPage, serve
     send(page, "costs:budgets.set", amount="$20 per day")
     assert page.inner_text(".said") == "Budget models saved: $20.00/day."
     page.click("[aria-label='Remove models']")
-    page.wait_for_url("**/do/*")
+    page.wait_for_selector(".confirm")
+    page.wait_for_load_state()
     page.keyboard.press("Escape")
     page.wait_for_selector("tr[data-k=models]")
 

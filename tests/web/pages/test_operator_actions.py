@@ -130,8 +130,8 @@ def test_waiting_count_on_the_customers_page_matches_the_linked_job_list(open_si
 @pytest.mark.slow
 def test_queue_limit_form_trims_spaces_and_removes_a_limit_whose_field_is_left_empty(open_site: TestClient, app: App):
     def sent(**typed: str) -> str:
-        filled = re.findall(r'name="filled" value="(\w+)"', open_site.get(f"{BASE}/queues/email").text)
-        submit_form(open_site, "queues.limit", name="email", filled=filled, **typed)
+        shown = re.findall(r'name="(shown:\w+)" value="([^"]*)"', open_site.get(f"{BASE}/queues/email").text)
+        submit_form(open_site, "queues.limit", name="email", **dict(shown), **typed)
         return app.queues["email"].status().limit or ""
 
     assert sent(concurrency=" 10 ", rate="5/s ", per_worker=" ") == "10 at once, 5/s"

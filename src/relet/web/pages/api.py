@@ -96,4 +96,4 @@ def _type_text(schema: Mapping[str, Any]) -> str:
     return type_names.get(kind, kind)
 
 
-PAGES = (Page("api", "/api", "HTTP API", "status.whoami", load_page, key="i", group="Set up"),)
+PAGES = (Page("api", "/api", "HTTP API", "status.whoami", load_page, key="i", group="Set up", is_live=False),)

@@ -101,6 +101,5 @@ PAGES = (
         load_detail_page,
         panels={"rows": _load_members},
         parent="batches",
-        live=("facts",),
     ),
 )

@@ -48,5 +48,5 @@ def load_detail_page(request: PageRequest) -> PageData:
 
 PAGES = (
     Page("bulk", "/bulk", "Bulk actions", "bulk.list", panels={"list": _load_actions}, key="x", group="Work"),
-    Page("action", "/bulk/{id}", "Bulk action", "bulk.show", load_detail_page, parent="bulk", live=("facts", "rows")),
+    Page("action", "/bulk/{id}", "Bulk action", "bulk.show", load_detail_page, parent="bulk"),
 )

@@ -65,4 +65,4 @@ def _leaves(path: str, value: Any) -> Iterator[tuple[str, str]]:
         yield path, compact([value])[1:-1]
 
 
-PAGES = (Page("compare", "/jobs/{id}/compare", "Compare", "jobs.show", load_page, parent="jobs"),)
+PAGES = (Page("compare", "/jobs/{id}/compare", "Compare", "jobs.show", load_page, parent="jobs", is_live=False),)

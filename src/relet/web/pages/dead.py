@@ -139,6 +139,6 @@ def load_muted_page(request: PageRequest) -> PageData:
 
 
 PAGES = (
-    Page("dead", "/dead", "Dead letters", "dead.list", load_page, key="d", group="Work", live=("list",)),
-    Page("muted", "/dead/muted", "Muted causes", "dead.muted", load_muted_page, parent="dead", live=("list",)),
+    Page("dead", "/dead", "Dead letters", "dead.list", load_page, key="d", group="Work"),
+    Page("muted", "/dead/muted", "Muted causes", "dead.muted", load_muted_page, parent="dead"),
 )

@@ -135,20 +135,25 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
     return [replace(row, logs=tuple(join_streamed(logs[position]))) for position, row in enumerate(rows)]
 
 
+def waits_of_form(form: Mapping[str, Any], request: PageRequest) -> list[StepInfo]:
+    """Return the steps that a submitted event form answers, if the user may see them."""
+    if not request.may("jobs.steps"):
+        return []
+    steps: list[StepInfo] = request.read("jobs.steps", id=str(form.get("flow"))).steps
+    return [
+        step
+        for step in steps
+        if step.kind == "wait" and (step.name, to_output(step.started_at)) == (form.get("event"), form["wait"])
+    ]
+
+
 def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
     """Return a message for a user who answers a waiting flow too late, or "" if the flow is still waiting.
 
     For example, another user may already have sent the approval that the flow was waiting for. The caller must not send
     a late answer. It would be stored, and the flow would mistake it for the next approval that it needs.
     """
-    if not request.may("jobs.steps"):
-        return ""
-    steps: list[StepInfo] = request.read("jobs.steps", id=str(form.get("flow"))).steps
-    waits = [
-        step
-        for step in steps
-        if step.kind == "wait" and (step.name, to_output(step.started_at)) == (form.get("event"), form["wait"])
-    ]
+    waits = waits_of_form(form, request)
     if not waits or any(step.state == "waiting" for step in waits):
         return ""
     step = to_output(waits[-1])
@@ -253,6 +258,13 @@ DECISION_FIELDS = ("", "approved", "approve", "accepted", "accept", "ok")
 The empty name stands for an event whose whole value is a boolean.
 """
 
+FORMAT_EXAMPLES = {
+    "date": "2030-12-31",
+    "date-time": "2030-12-31T18:00:00Z",
+    "time": "18:00:00",
+    "uuid": "01a2aae7-df87-7001-b6be-ebb762921347",
+}
+
 Schema = Mapping[str, Any]
 
 
@@ -266,6 +278,12 @@ class Field(NamedTuple):
     required: bool
     choices: list[tuple[str, str]]
     """The options of a choice, as (JSON value, label)."""
+    schema: Schema
+
+    @property
+    def example(self) -> str | None:
+        """Return an example of the input's format, if it has one."""
+        return FORMAT_EXAMPLES.get(self.schema.get("format", ""))
 
 
 def fields_of(schema: Schema | None) -> list[Field]:
@@ -308,9 +326,8 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
             widget = "lines" if required else "json"
         case _:
             widget = "json"
-    return Field(
-        f"{INPUT_PREFIX}{widget}:{name}", name.replace("_", " ").capitalize() or "Value", widget, required, choices
-    )
+    label = name.replace("_", " ").capitalize() or "Value"
+    return Field(f"{INPUT_PREFIX}{widget}:{name}", label, widget, required, choices, schema)
 
 
 def decision_of(value: Any) -> str:

@@ -34,4 +34,4 @@ def load_page(request: PageRequest) -> PageData:
     }
 
 
-PAGES = (Page("health", "/health", "Health", "health.show", load_page, key="e"),)
+PAGES = (Page("health", "/health", "Health", "health.show", load_page, key="e", is_live=False),)

@@ -83,7 +83,7 @@ class Layout:
         """
         page, path_params, query = self.find_page(address)
         data = await self.load_data(visitor, page, path_params, {**query, "zone": zone_name(request)})
-        variables = {"title": page.title, "section": page.section, "live": (), "here": address, "query": query}
+        variables = {"title": page.title, "section": page.section, "live": False, "here": address, "query": query}
         response = self.render(request, visitor, page.template, status, refusal=refusal, **variables, **data)
         return response if refusal.is_shown else None
 
@@ -112,6 +112,7 @@ class Layout:
 
     async def _render_error(self, request: Request, visitor: Visitor, problem: HttpProblem) -> Response:
         """Render an error page with the navigation and a back link."""
+        here = await _return_path(request)
         response = self.render_interim(
             request,
             visitor,
@@ -119,7 +120,8 @@ class Layout:
             problem.status,
             title=ERROR_TITLES.get(problem.status, "That did not work"),
             detail=redact(problem.detail),
-            back=await _return_path(request) if request.method == "POST" else ROOT,
+            here=here,
+            back=here if request.method == "POST" else ROOT,
         )
         response.headers.update(problem.headers)
         return response
@@ -128,7 +130,7 @@ class Layout:
         self, request: Request, visitor: Visitor, template: str, status: int = 200, /, **data: Any
     ) -> Response:
         """Render a page that needs no store access, such as a confirmation, a result or an error."""
-        return self.render(request, visitor, template, status, section="", live=(), badges={}, now="", **data)
+        return self.render(request, visitor, template, status, section="", live=False, badges={}, now="", **data)
 
     async def show(self, request: Request, visitor: Visitor, page: Page) -> Response:
         """Load a page's data and render it, or reuse an identical recent rendering."""
@@ -141,7 +143,7 @@ class Layout:
         render_key = visitor, origin(request), current_path(request), display_preferences(request)
         if data.render_key == render_key and not has_flash:
             return HTMLResponse(data.html)
-        page_variables = {"title": page.title, "section": page.section, "live": page.blocks}
+        page_variables = {"title": page.title, "section": page.section, "live": page.is_live}
         response = self.render(request, visitor, page.template, **page_variables, **data)
         if not has_flash:
             data.render_key, data.html = render_key, bytes(response.body)
@@ -232,6 +234,8 @@ class Layout:
             "unused": self._unused,
             "origin": origin(request),
             "here": current_path(request),
+            "answers_form": request.method == "POST",
+            "once": self.pool.app.ids.job().hex(),
             "query": dict(request.query_params),
             **_read_flash(request),
             "cap": CAP,

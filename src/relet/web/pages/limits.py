@@ -40,6 +40,5 @@ PAGES = (
         load_detail_page,
         panels={"trouble": problems_panel("limits")},
         parent="limits",
-        live=("rows",),
     ),
 )

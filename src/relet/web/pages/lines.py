@@ -44,5 +44,5 @@ PAGES = (
         key="k",
         group="Work",
     ),
-    Page("line", "/lines/{key}", "Order key", "lines.show", _load_line, parent="lines", live=("rows",)),
+    Page("line", "/lines/{key}", "Order key", "lines.show", _load_line, parent="lines"),
 )

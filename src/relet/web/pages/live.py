@@ -1,4 +1,4 @@
-"""Live updates: once a second, the parts of an open page that have changed are sent to the browser.
+"""Live updates: once a second, an open page is rendered again, and the lines that have changed are sent to the browser.
 
 Users who view the same page with the same permissions share one load of its data. Ten such viewers cause no more
 queries than one.
@@ -24,7 +24,7 @@ from relet.web.pages.layout import Layout
 from relet.web.pages.page import Page, PageData
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem, problem_of, too_many_requests, unauthorized
-from relet.web.render import common_variables, render_block, render_template, zone_name
+from relet.web.render import common_variables, render_regions, zone_name
 
 REFRESH_INTERVAL_S = 1.0
 STREAM_LIFETIME_US = MINUTE
@@ -72,7 +72,7 @@ class LiveUpdates:
         if visitor is None:
             raise unauthorized("You are not signed in.")
         page, path_params, query = self._layout.find_page(request.query_params.get("at", ""))
-        if not page.blocks:
+        if not page.is_live:
             raise HttpProblem("not-found", 404, "There is no page with live updates at this address.")
         check_permission(BY_NAME[page.required_operation], visitor)
         if self._open_streams >= MAX_STREAMS:
@@ -94,7 +94,9 @@ class LiveUpdates:
         if source.task is None:
             source.task = asyncio.create_task(self._refresh_loop(key, source, visitor, page, path_params, query))
         variables = {**common_variables(request), **self._layout.layout_variables(request, visitor), "query": query}
-        variables["here"] = request.query_params.get("at", "")
+        # The script fills in the forms' `once` and `seen_at`, so that the lines with forms do not change every second.
+        variables |= {"here": request.query_params.get("at", ""), "once": ""}
+        variables |= {"title": page.title, "section": page.section, "live": True}
         try:
             yield b"retry: 300\n\n"
             async for event in self._events(source, page, variables):
@@ -122,11 +124,11 @@ class LiveUpdates:
             if source.error:
                 yield _encode_event("load-error", source.error)
                 continue
-            blocks = render_live_blocks(page, {**variables, **source.data})
-            changed = {name: html for name, html in blocks.items() if sent.get(name) != html}
-            sent.update(changed)
+            regions = render_regions(page.template, {**variables, **source.data})
+            patch = {name: _patch(sent.get(name), html) for name, html in regions.items() if sent.get(name) != html}
+            sent = regions
             # Send an update even if nothing changed, because the browser treats silence as a lost connection.
-            yield _encode_event("patch", changed)
+            yield f"id: {source.data['now']}\n".encode() + _encode_event("patch", patch)
 
     async def _wait_for_update(self, source: PageSource) -> bool:
         """Wait for the next reload of the data. Return False if reloading has stopped or the server is stopping."""
@@ -166,11 +168,10 @@ class LiveUpdates:
             source.publish({}, "")
 
 
-def render_live_blocks(page: Page, data: Mapping[str, Any]) -> dict[str, str]:
-    """Render the template blocks that are refreshed while a page is open, and return their HTML by block name."""
-    variables = {**data, "title": page.title, "section": page.section, "live": page.blocks}
-    shared_blocks = {name: render_template(f"{name}.html", variables) for name in ("nav", "stale")}
-    return {name: render_block(page.template, name, variables) for name in page.blocks} | shared_blocks
+def _patch(before: str | None, after: str) -> list[str | int]:
+    """Return the lines of `after`. A line that the browser already has is replaced by its index in `before`."""
+    known = {} if before is None else {line: index for index, line in enumerate(before.split("\n"))}
+    return [known.get(line, line) for line in after.split("\n")]
 
 
 def _encode_event(kind: str, data: Any) -> bytes:

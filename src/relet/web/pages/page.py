@@ -104,7 +104,7 @@ class Page:
     panels: Mapping[str, Callable[[PageRequest], PageData]] = field(
         default_factory=dict[str, Callable[[PageRequest], PageData]]
     )
-    """Maps the name of each panel (a self-updating template block) to the function that loads its data.
+    """Maps the name of each panel (a template block) to the function that loads its data.
 
     A panel that fails to load shows an error, and the others still work.
     """
@@ -114,15 +114,10 @@ class Page:
     """The page's heading in the navigation, which is one of `GROUPS`."""
     parent: str = ""
     """The name of the navigation entry that this page belongs to."""
-    live: tuple[str, ...] = ()
-    """The names of the template blocks to refresh while the page is open, in addition to those in `panels`."""
+    is_live: bool = True
+    """Whether the page updates itself while it is open."""
     template_name: str = ""
     """The name of the page's template, if it differs from the page's name."""
-
-    @property
-    def blocks(self) -> tuple[str, ...]:
-        """Return the names of all template blocks that are updated while the page is open."""
-        return *self.live, *self.panels
 
     def load_data(self, request: PageRequest) -> PageData:
         """Load all data for the page's template. The key `panel_errors` maps each failed panel to its `PanelError`."""

@@ -102,7 +102,6 @@ PAGES = (
         "routines.show",
         _detail_loader("routines"),
         parent="routines",
-        live=("facts",),
     ),
     Page(
         "schedule",
@@ -111,7 +110,6 @@ PAGES = (
         "schedules.show",
         _detail_loader("schedules"),
         parent="routines",
-        live=("facts",),
         template_name="routine",
     ),
 )

@@ -49,6 +49,5 @@ PAGES = (
         "webhooks.delivery",
         load_detail_page,
         parent="webhooks",
-        live=("facts",),
     ),
 )

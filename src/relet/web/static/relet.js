@@ -5,97 +5,59 @@
   const all = (selector, from = document) => [...from.querySelectorAll(selector)];
   const base = document.body.dataset.base;
 
-  // ── Patching: apply HTML from the server without disturbing the user's focus, input or selection ──
-  const typing = (node) => node instanceof Element && node.matches("input:not([type=hidden]), textarea, select");
-  const selecting = (region) => {
-    const chosen = getSelection();
-    return chosen && !chosen.isCollapsed && region.contains(chosen.anchorNode);
-  };
-  const keyOf = (node) => (node.nodeType === 1 ? node.dataset.k : undefined);
+  // ── Applying live updates ──
+  const regions = new Map(); // The latest lines of HTML, by the id of their region.
+  const outdated = new Set(); // The ids of the regions that do not show those lines yet.
+  let seenAt = ""; // The time at which the server read their data.
 
-  function patch(old, fresh) {
-    if (old.nodeType !== fresh.nodeType || old.nodeName !== fresh.nodeName) {
-      if (!old.contains(document.activeElement)) old.replaceWith(fresh);
-      return;
-    }
-    if (old.nodeType !== 1) {
-      if (old.data !== fresh.data) old.data = fresh.data;
-      return;
-    }
-    if (typing(old)) return; // Never overwrite a form field, which the user may be editing.
-    const kept = old.nodeName === "DETAILS" ? "open" : "class";
-    for (const { name, value } of [...fresh.attributes]) {
-      if (name === kept && kept === "open") continue;
-      if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-    }
-    for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && name !== kept) old.removeAttribute(name);
-    patchAll(old, fresh);
-  }
-
-  function patchAll(old, fresh) {
-    const keyed = new Map(all(":scope > [data-k]", old).map((node) => [node.dataset.k, node]));
-    let at = old.firstChild;
-    for (const next of [...fresh.childNodes]) {
-      const key = keyOf(next);
-      const known = key === undefined ? null : keyed.get(key);
-      if (known) {
-        keyed.delete(key);
-        while (at && at !== known && keyOf(at) !== undefined && !keyed.has(keyOf(at))) at = at.nextSibling;
-        if (known === at) at = at.nextSibling;
-        else if (!known.contains(document.activeElement)) old.insertBefore(known, at); // Moving a focused node would drop its focus.
-        patch(known, next);
-      } else if (key === undefined && at && keyOf(at) === undefined) {
-        const after = at.nextSibling;
-        patch(at, next);
-        at = after;
-      } else {
-        const added = old.insertBefore(next, at);
-        if (key !== undefined && added.classList) added.classList.add("flash");
-      }
-    }
-    for (const gone of keyed.values()) if (!gone.contains(document.activeElement)) gone.remove();
-    while (at) {
-      const after = at.nextSibling;
-      if (keyOf(at) === undefined && !at.contains(document.activeElement)) at.remove();
-      at = after;
+  function receive(patch) {
+    for (const [id, lines] of Object.entries(patch)) {
+      const before = regions.get(id);
+      regions.set(id, lines.map((line) => (typeof line === "number" ? before[line] : line)));
+      outdated.add(id);
     }
   }
 
-  // ── Stable lists: existing rows update in place, and new rows appear when the user clicks "N new" ──
-  let waiting = null;
-  function hold(region, fresh) {
-    const rows = new Map(all("tbody > tr", fresh).map((row) => [row.dataset.k, row]));
-    const shown = all("tbody > tr", region);
-    if (!shown.length) return patchAll(region, fresh);
-    for (const row of shown) {
-      const next = rows.get(row.dataset.k);
-      row.classList.toggle("gone", !next);
-      if (next) patch(row, next.cloneNode(true));
-    }
-    const known = new Set(shown.map((row) => row.dataset.k));
-    const more = [...rows.keys()].filter((key) => !known.has(key)).length;
-    waiting = fresh;
-    const pill = one("#new");
-    pill.hidden = more === 0;
-    if (more) pill.textContent = `${more}${more === rows.size ? "+" : ""} new`;
-  }
+  // A form that the user is filling in keeps its time, because the input may hide what somebody else has changed since.
+  const editedForms = new WeakMap();
+  document.addEventListener("input", ({ target: { form } }) => form?.elements.seen_at && editedForms.set(form, form.elements.seen_at.value));
 
-  function put(name, html) {
-    const region = one(`[data-live="${name}"]`);
-    if (!region || selecting(region)) return;
-    const made = document.createElement("template");
-    made.innerHTML = html;
-    if ("hold" in region.dataset) hold(region, made.content);
-    else patchAll(region, made.content);
+  function update({ showNewRows = false } = {}) {
+    for (const id of [...outdated]) {
+      const fresh = document.createElement("div");
+      fresh.innerHTML = regions.get(id).join("\n");
+      if (showNewRows || !holdRows(fresh)) outdated.delete(id);
+      for (const input of all("[name=once]", fresh)) input.value = document.body.dataset.once;
+      addCopyButtons(fresh);
+      morph(document.getElementById(id), fresh);
+    }
+    for (const input of all("#page [name=seen_at]")) input.value = editedForms.get(input.form) ?? seenAt;
     picked();
+    signature();
   }
 
-  one("#new")?.addEventListener("click", (event) => {
-    patchAll(one("[data-hold]"), waiting);
-    all("tr.gone").forEach((row) => row.classList.remove("gone"));
-    event.target.hidden = true;
-    picked();
-  });
+  // While the user works in a list, its rows change in place, and a button offers the new ones. Return whether any are held back.
+  function holdRows(fresh) {
+    const list = one("[data-hold]");
+    const freshList = one("[data-hold]", fresh);
+    if (!list || !freshList || !one("tbody > tr", list)) return false;
+    const isInUse = list.matches(":hover, :focus-within") || one("[data-pick] input:checked") || list.getBoundingClientRect().top < 0;
+    if (!isInUse) return false;
+    const rows = new Map(all("tbody > tr", freshList).map((row) => [row.dataset.k, row]));
+    const total = rows.size;
+    const table = one("table", list).cloneNode(true);
+    for (const row of all("tbody > tr", table)) {
+      if (rows.has(row.dataset.k)) row.replaceWith(rows.get(row.dataset.k));
+      else row.classList.add("gone");
+      rows.delete(row.dataset.k);
+    }
+    freshList.replaceChildren(table);
+    const pill = one("#new", fresh);
+    pill.hidden = !rows.size && !one(".gone", table);
+    pill.textContent = rows.size ? `${rows.size}${rows.size === total ? "+" : ""} new` : "Update the list";
+    return !pill.hidden;
+  }
+  document.addEventListener("click", ({ target }) => target.id === "new" && update({ showNewRows: true }));
 
   // ── The live update stream ──
   const light = one("#live");
@@ -117,7 +79,11 @@
     stream.addEventListener("patch", (event) => {
       failures = 0;
       resetSilenceTimer();
-      for (const [name, html] of Object.entries(JSON.parse(event.data))) put(name, html);
+      receive(JSON.parse(event.data));
+      seenAt = event.lastEventId;
+      const selection = getSelection();
+      if (!selection.isCollapsed && selection.containsNode(one("#page"), true)) return showStatus("paused", "Paused while text is selected");
+      update();
       showStatus("live", "Live");
     });
     stream.addEventListener("load-error", (event) => {
@@ -186,14 +152,29 @@
   Object.assign(one("#local"), { value: Intl.DateTimeFormat().resolvedOptions().timeZone, hidden: false });
 
   // ── Update the enqueue form when another task is selected ──
-  const task = one("select[name=task]");
-  const signature = () => all("[data-signature]").forEach((line) => (line.hidden = line.dataset.signature !== task.value));
-  task?.addEventListener("change", () => {
+  function signature() {
+    for (const line of all("[data-signature]")) line.hidden = line.dataset.signature !== one("select[name=task]").value;
+  }
+  document.addEventListener("change", ({ target: task }) => {
+    if (!task.matches("select[name=task]")) return;
     const { args } = task.form.elements;
     if ([...task.options].some((option) => option.dataset.blank === args.value)) args.value = task.selectedOptions[0].dataset.blank;
     signature();
   });
   signature();
+
+  // ── Sending forms ──
+  // The server ignores the second request of a double click, but only its response to the first has the Undo button or a new secret.
+  let sending = null;
+  document.addEventListener("submit", (event) => {
+    if (event.defaultPrevented || event.target.method !== "post") return;
+    if (sending === event.target) return event.preventDefault();
+    sending = event.target;
+    setTimeout(() => (sending = null), 5_000); // The user may have stopped the request.
+  });
+  addEventListener("pageshow", () => (sending = null));
+  // Back and Reload cannot show the response to a form again, so they lead to the form's page.
+  if (document.body.dataset.formPage) history.replaceState(null, "", document.body.dataset.formPage);
 
   // ── Theme and density ──
   document.addEventListener("click", ({ target }) => all(".menu[open]").forEach((menu) => (menu.open = menu.contains(target))));
@@ -253,19 +234,19 @@
   setTimeout(() => one("#undo")?.remove(), 60_000);
 
   // ── Copy buttons ──
-  for (const text of all("[data-copy]")) {
-    const button = document.createElement("button");
-    button.type = "button";
-    button.textContent = "Copy";
-    button.addEventListener("click", async () => {
-      try {
-        await navigator.clipboard.writeText(text.textContent);
-        button.textContent = "Copied";
-      } catch {
-        getSelection().selectAllChildren(text); // Plain HTTP has no clipboard API, so select the text for manual copying.
-        button.textContent = "Selected";
-      }
-    });
-    text.after(button);
+  function addCopyButtons(root) {
+    for (const text of all("[data-copy]", root)) text.insertAdjacentHTML("afterend", '<button type="button">Copy</button>');
   }
+  document.addEventListener("click", async ({ target: button }) => {
+    if (!button.matches("[data-copy] + button")) return;
+    const text = button.previousElementSibling;
+    try {
+      await navigator.clipboard.writeText(text.textContent);
+      button.textContent = "Copied";
+    } catch {
+      getSelection().selectAllChildren(text); // Plain HTTP has no clipboard API, so select the text for manual copying.
+      button.textContent = "Selected";
+    }
+  });
+  addCopyButtons(document);
 })();
