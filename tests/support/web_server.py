@@ -23,6 +23,11 @@ def page_paths() -> dict[str, str]:
     return {page.name: page.path for page in ALL_PAGES if "{" not in page.path}
 
 
+def live_page_paths() -> dict[str, str]:
+    """Return the paths of the pages that update themselves by name, with placeholders for their parameters."""
+    return {page.name: page.path for page in ALL_PAGES if page.is_live}
+
+
 class ServerThread:
     """A web server that runs in a background thread."""
 

@@ -26,6 +26,7 @@ def open_stale(new_page: NewPage, address: str) -> Any:
     return page
 
 
+@pytest.mark.smoke
 def test_form_that_is_sent_several_times_at_once_acts_once(new_page: NewPage, served: str, app: App):
     app.schedules.upsert_by_name("nightly", "mail.send", {"to": "ann"}, cron="0 3 * * *", overlap="allow")
     page = open_live(new_page(), f"{served}/schedules/nightly")
@@ -89,6 +90,7 @@ def test_stale_limit_form_changes_only_the_edited_field(new_page: NewPage, serve
     page.wait_for_selector(".said:has-text('nothing was changed')")
 
 
+@pytest.mark.smoke
 def test_stale_pause_form_says_who_paused_meanwhile(new_page: NewPage, served: str, app: App):
     page = open_stale(new_page, f"{served}/queues/email")
     app.queues["email"].pause("incident 42", by="bob")
@@ -148,6 +150,7 @@ def test_enter_in_the_note_of_dead_letters_chooses_no_action(new_page: NewPage, 
     assert page.evaluate("window.sent") is None
 
 
+@pytest.mark.smoke
 def test_refused_approval_keeps_its_values_and_is_not_reported_as_sent(new_page: NewPage, served: str, app: App):
     flow = app.enqueue_by_name("order", {})
     work_off(app)

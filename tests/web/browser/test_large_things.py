@@ -19,6 +19,7 @@ NewPage = Callable[..., Any]
 TEXT = "lorem ipsum " * 2_000
 
 
+@pytest.mark.smoke
 def test_large_arguments_are_exported_whole_without_secrets(new_page: NewPage, served: str, app: App):
     app.enqueue_by_name("mail.send", {"to": "bad", "text": TEXT, "password": "hunter2-and-more"})
     work_off(app)

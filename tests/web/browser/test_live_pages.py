@@ -1,16 +1,17 @@
 """Test that an open page shows what a reload would show, and that its updates do not disturb the user."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 
 from relet import App
-from relet.web.pages.routes import ALL_PAGES
 from tests.app.work import work_off
 from tests.store.helpers import Worker
 from tests.support.units import HOUR
 from tests.support.waiting import until
+from tests.support.web_server import live_page_paths
 from tests.web.browser.shop import *  # noqa: F403  the `app` and `served` fixtures
 from tests.web.browser.shop import open_live
 
@@ -37,6 +38,13 @@ def finish(app: App, flow: Any) -> None:
         assert flow.result("60s") == 7
 
 
+def respond(html: str, route: Any, *_request: object) -> None:
+    route.fulfill(body=html, content_type="text/html")
+
+
+def never_respond(_route: object) -> None: ...
+
+
 def test_every_kind_of_live_page_equals_the_reloaded_page(
     new_page: NewPage, served: str, app: App, errors: list[str], monkeypatch: pytest.MonkeyPatch
 ):
@@ -58,7 +66,7 @@ def test_every_kind_of_live_page_equals_the_reloaded_page(
     action = app.bulk.start("prioritize", priority="low", task="mail.send")
     with app._shared_store.use() as store:
         worker = Worker(store, "w1", lease_us=HOUR)
-    paths = {page.name: page.path for page in ALL_PAGES if page.is_live} | {
+    paths = live_page_paths() | {
         "job": f"/jobs/{job.id}",
         "flow": f"/jobs/{flow.id}",
         "batch": f"/batches/{batch.id}",
@@ -90,22 +98,19 @@ def test_every_kind_of_live_page_equals_the_reloaded_page(
     app.workers.drain(worker.info.worker)
     with app._shared_store.use() as store:  # Ages must not change between the two readings.
         now = store.now()
-        monkeypatch.setattr(type(store), "now", lambda _self: now)
+        monkeypatch.setattr(type(store), "now", staticmethod(lambda: now))
 
     for name, path in paths.items():
-        page.route(
-            served + path,
-            lambda route, _, html=earlier[path]: route.fulfill(body=html, content_type="text/html"),
-            times=1,
-        )
+        page.route(served + path, partial(respond, earlier[path]), times=1)
         updated = open_live(page, served + path).evaluate(CONTENT)
-        page.route("**/events?*", lambda route: None, times=1)  # Read the reloaded page before any update.
+        page.route("**/events?*", never_respond, times=1)  # Read the reloaded page before any update.
         page.reload()
         assert updated == page.evaluate(CONTENT), name
         page.unroute_all()
     assert errors == []
 
 
+@pytest.mark.smoke
 def test_focused_cancel_button_does_not_become_run_again(new_page: NewPage, served: str, app: App):
     flow = app.enqueue_by_name("order", {})
     work_off(app)

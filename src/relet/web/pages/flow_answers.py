@@ -17,7 +17,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.errors import UsageError
+from relet.errors import ReletError, UsageError
 from relet.formats.field_errors import field_error
 from relet.job.state import State
 from relet.operations.selection import require_job
@@ -25,6 +25,7 @@ from relet.operations.visitor import Visitor
 from relet.web.pages.flows import Field, fields_of, parse_event_value, waits_of_form
 from relet.web.pages.layout import Layout
 from relet.web.pages.page import PageRequest
+from relet.web.problem import HttpProblem
 
 VERDICT_POLLS = 20
 POLL_INTERVAL_S = 0.1
@@ -38,7 +39,7 @@ _RULES: Mapping[str, tuple[Callable[[Any, Any], object], str]] = {
     "maxLength": (lambda text, limit: len(text) <= limit, "enter at most {} characters."),
     "minItems": (lambda items, limit: len(items) >= limit, "enter at least {} lines."),
     "maxItems": (lambda items, limit: len(items) <= limit, "enter at most {} lines."),
-    "pattern": (lambda text, pattern: re.search(pattern, text), "enter a text that matches {}."),
+    "pattern": (lambda text, pattern: bool(re.search(str(pattern), str(text))), "enter a text that matches {}."),
 }
 """The check and the advice for each keyword of JSON Schema."""
 _FORMATS: Mapping[str, type] = {"date": date, "date-time": datetime, "time": time, "uuid": UUID}
@@ -69,7 +70,10 @@ async def await_verdict(layout: Layout, visitor: Visitor, form: Mapping[str, Any
     """Wait up to two seconds for the flow's next run. Raises UsageError if that run rejects the answer."""
     for _ in range(VERDICT_POLLS):
         await asyncio.sleep(POLL_INTERVAL_S)
-        progress = await layout.read(visitor, partial(_progress, form))
+        try:
+            progress = await layout.read(visitor, partial(_progress, form))
+        except (HttpProblem, ReletError):  # The answer has been sent, so an error here would mislead the user.
+            return
         if progress.rejections > before.rejections:
             raise UsageError("The flow rejected this answer, and still waits for another.")
         if progress.finished_runs > before.finished_runs:
