@@ -6,7 +6,9 @@ from typing import Annotated
 
 import msgspec
 
+from relet.errors import UsageError
 from relet.formats.duration import to_us
+from relet.formats.field_errors import checking_field
 from relet.formats.ids import id_or_none
 from relet.operations import tokens
 from relet.operations.decrypt_role import check_worker_access
@@ -64,6 +66,9 @@ def add(call: Invocation, params: NewToken) -> MadeToken:
     if names_worker_scope(params.scopes):
         check_worker_access(call)
     lasts_us = None if params.lasts in (None, FOREVER) else to_us(params.lasts, name="lasts")
+    if lasts_us == 0:
+        with checking_field("lasts"):
+            raise UsageError(f'A token that lasts no time could never be used. Give a duration, or "{FOREVER}".')
     token = tokens.make_token(
         call.store, params.name, Role.read(params.role), call.by, scopes=params.scopes, lasts_us=lasts_us
     )
@@ -80,6 +85,7 @@ class OneToken(Input):
 @act("tokens.revoke", "/tokens/{id}", method="DELETE", role=Role.ADMIN)
 def revoke(call: Invocation, params: OneToken) -> Change:
     """Revoke a token, and sign out the browsers that signed in with it."""
+    call.audit.was = next((TokenInfo.of(row) for row in call.store.tokens() if row.id == params.id), None)
     if not call.store.revoke_token(params.id, call.by):
         raise Missing("token", params.id, why="to revoke: the id is unknown, or the token is already revoked")
     call.audit.done = 1

@@ -18,6 +18,7 @@ from relet.job.job import options_of
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.job.state import State
+from relet.job.steps import StepKind
 from relet.operations import cancels, copies
 from relet.operations.arguments import retry_with
 from relet.operations.change_run import (
@@ -66,6 +67,26 @@ def _pending_results(rows: Sequence[JobRow], states: Mapping[bytes, State | None
 
 
 def _snooze(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
+    timing_out = _timing_out_earlier(run, rows)
+    why = "its wait for an event would time out before then, so use `relet flows extend` instead"
+    refusals = [refused(row.id, why, row.state) for row in rows if row.id in timing_out]
+    return refusals + _reschedule(run, [row for row in rows if row.id not in timing_out])
+
+
+def _timing_out_earlier(run: ChangeRun, rows: Sequence[JobRow]) -> set[bytes]:
+    """Return the flows that a snooze would leave asleep after their wait has stopped accepting events."""
+    run_at = run.request.run_at
+    suspended = [row.id for row in rows if row.state is State.SCHEDULED and row.epoch]
+    if run_at is None or not suspended:
+        return set()
+    return {
+        job_id
+        for job_id, steps in run.store.insights.open_steps(suspended).items()
+        if any(step.kind is StepKind.WAIT and step.due_at is not None and step.due_at < run_at for step in steps)
+    }
+
+
+def _reschedule(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
     for row in rows if run.action_id else ():
         run.snapshots[row.id] = replace(run.snapshots[row.id], time_limits=options_of(row.options).time_limits)
     states = run.store.snooze_many(dict.fromkeys(ids_of(rows), run.request.run_at))

@@ -94,6 +94,8 @@ class CauseInfo(Record, frozen=True):
     """The number of jobs that failed permanently with this error in each of the last 24 hours, oldest hour first."""
     message: RedactedText = ""
     """The first line of the newest error in this group of similar failures."""
+    is_mixed: bool = False
+    """Whether the first lines of the errors differ. If so, `line` describes the group, and `message` is an example."""
 
     @classmethod
     def of(cls, cause: Cause, history: CauseHistory | None = None) -> CauseInfo:
@@ -110,6 +112,7 @@ class CauseInfo(Record, frozen=True):
             *times,
             *past,
             message=cause.message,
+            is_mixed=cause.is_mixed,
         )
 
 

@@ -22,6 +22,29 @@ def test_errors_that_differ_only_in_ids_numbers_or_quoted_values_are_grouped_tog
     assert cause_key("t", one) == cause_key("t", other)
 
 
+@pytest.mark.parametrize(
+    "error",
+    [
+        "ApiError: CRM answered HTTP {}",
+        "HTTPError: HTTP Error {}: failed",
+        "HTTPError: {} Client Error: failed for url: https://crm.example/7",
+        "HTTPStatusError: Client error '{} Failed' for url 'https://crm.example/7'",
+        "APIStatusError: Error code: {} - failed",
+        "ApiError: status_code={}",
+    ],
+)
+def test_http_statuses_are_separate_causes(error: str):
+    causes = group_by_cause([(b"1", "t", error.format(404), 2), (b"2", "t", error.format(429), 1)])
+    assert [cause.is_mixed for cause in causes] == [False, False]
+
+
+def test_stored_pattern_without_status_covers_every_status():
+    (cause,) = group_by_cause([(b"1", "t", "HTTP 503 for lead 7", 1)])
+    assert cause.fits("t", "HTTP # for lead #")
+    assert not cause.fits("t", "HTTP 404 for lead #")
+    assert not cause.fits("other", "HTTP # for lead #")
+
+
 def test_failures_with_different_messages_or_of_different_tasks_are_not_grouped_together():
     assert mask_error("connection refused") != mask_error("connection reset")
     assert mask_error("added facade") == "added facade"

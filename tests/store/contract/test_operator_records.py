@@ -129,7 +129,7 @@ def test_customer_report_leaves_out_failures_and_costs_from_before_its_period(st
         worker.bury(claim, f"error {amount}")
 
     assert [error for *_, error in store.insights.customer_jobs(store.now(), 10)] == ["error 2"]
-    assert [amount for *_, amount in store.insights.customer_usage(store.now(), 10)] == ["2"]
+    assert [row.amount for page in store.insights.customer_usage(store.now(), 1) for row in page] == ["2"]
 
 
 def test_query_for_older_jobs_can_exclude_one_customer(store: Store):

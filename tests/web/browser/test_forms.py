@@ -174,6 +174,24 @@ def deliveries(app: App) -> str:
     return "/webhooks"
 
 
+def postponed_delivery(app: App) -> str:
+    message = app.webhooks["ops"].test()
+    app.jobs.snooze(app.jobs.list(task="webhooks:deliver")[0].id, "1h")
+    return f"/deliveries/{message}"
+
+
+def postponed_deliveries(app: App) -> str:
+    postponed_delivery(app)
+    return "/webhooks"
+
+
+def failed_batch(app: App) -> str:
+    with app.batch("failed") as batch:
+        batch.add(app.tasks["mail.send"].call(to="bad"))
+    work_off(app)
+    return f"/batches/{batch.id}"
+
+
 def done(app: App) -> str:
     waiting(app)
     return f"/bulk/{app.bulk.start('prioritize', priority='low', task='mail.send').id}"
@@ -270,6 +288,9 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
     (disabled, "due:enable"),
     (without_runs("/schedules/nightly"), "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
     (schedule, "routine:delete"),
+    (failed_batch, "batch:bulk.start"),
+    (postponed_delivery, "delivery:jobs.snooze"),
+    (postponed_deliveries, "webhooks:jobs.snooze"),
     (delivery, "delivery:webhooks.redeliver"),
     (
         deliveries,

@@ -32,12 +32,20 @@ _QUOTED = re.compile(r"'[^']{0,200}'|\"[^\"]{0,200}\"|`[^`]{0,200}`")
 _NUMBERED = re.compile(
     r"\b0x[0-9a-fA-F]+\b|\b[0-9a-fA-F]{8}-[0-9a-fA-F-]{27}\b|\b(?=\w*\d)[0-9a-fA-F]{8,}\b|\d+(?:[.,:]\d+)*"
 )
+_HTTP_STATUS = (
+    r"(?i:(?:\bHTTP(?:/[\d.]+| ?Error)?|\bstatus(?:[ _]?code)?|\berror code|ResponseError)[ :=]{1,3}[1-5]\d\d\b"
+    r"|\b[45]\d\d (?:Client|Server) Error|\b(?:Client|Server) error '[45]\d\d [\w -]{0,40}')"
+)
+"""Matches an HTTP status as programs and the common HTTP clients print it."""
+_VARYING = re.compile(f"(?P<status>{_HTTP_STATUS})|(?P<quoted>{_QUOTED.pattern})|{_NUMBERED.pattern}")
 
 
 def mask_error(error: str) -> str:
-    """Return the first line of an error, with quoted text, ids and numbers replaced by placeholders."""
-    line = _first_line(error)
-    return _NUMBERED.sub("#", _QUOTED.sub("'…'", line))
+    """Return the first line of an error, with quoted text, ids and numbers replaced by placeholders.
+
+    An HTTP status is kept, because a 503 is worth a retry and a 404 is not.
+    """
+    return _VARYING.sub(lambda part: part["status"] or ("'…'" if part["quoted"] else "#"), _first_line(error))
 
 
 def display_line(error: str) -> str:
@@ -82,6 +90,12 @@ class Cause(msgspec.Struct):
     """The time of each failure, in the same order as `jobs`."""
     message: str = ""
     """The first line of the newest error in this group of failures, with secrets hidden but otherwise unchanged."""
+    is_mixed: bool = False
+    """Whether the first lines of the errors differ, so that `message` is only an example."""
+
+    def fits(self, task: str, line: str) -> bool:
+        """Return whether a stored pattern, such as that of a mute, covers this cause. "HTTP #" covers every status."""
+        return task == self.task and self.line != line == _NUMBERED.sub("#", _QUOTED.sub("'…'", self.line))
 
     @property
     def first_at(self) -> int:
@@ -121,12 +135,16 @@ def group_by_cause(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Caus
     Each failure is a tuple of job id, task, error and time. The failures must be ordered newest first.
     """
     causes: dict[str, Cause] = {}
+    newest: dict[str, str] = {}
     for job_id, task, error, at in failures:
         key = cause_key(task, error)
         cause = causes.get(key)
         if cause is None:
             message = display_line(error)
             cause = causes[key] = Cause(key, task, mask_error(message), message=message)
+            newest[key] = error
+        elif not cause.is_mixed and error != newest[key]:
+            cause.is_mixed = _first_line(error) != _first_line(newest[key])
         cause.jobs.append(job_id)
         cause.times.append(at)
     return sorted(causes.values(), key=lambda cause: (-len(cause.jobs), -cause.last_at))

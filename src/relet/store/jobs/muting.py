@@ -67,9 +67,9 @@ class MutingMethods(StoreMethods):
         Only jobs that have failed since the time `since` are examined, and at most the newest 10,000.
         """
         with self._db.read() as tx:
-            muted = {row.cause: row for row in _read_muted(tx)}
+            muted = _read_muted(tx)
             failures = tx.all("muted_failures", failed_after=since, cap=MAX_DEAD_EXAMINED) if muted else []
-        causes = [(cause, muted[cause.key]) for cause in group_by_cause(failures) if cause.key in muted]
+        causes = [(cause, row) for cause in group_by_cause(failures) for row in muted if _is_muted_by(cause, row)]
         return sum(self._write_batch("muted dead letters", partial(_resolve_selected, causes))) if causes else 0
 
 
@@ -86,10 +86,14 @@ def _read_muted(tx: Tx) -> list[MutedRow]:
     return [MutedRow(*row) for row in tx.all("muted_all")]
 
 
+def _is_muted_by(cause: Cause, muted: MutedRow) -> bool:
+    return cause.key == muted.cause or cause.fits(muted.task, muted.line)
+
+
 def _reopen(tx: Tx, muted: MutedRow) -> int:
     """Mark the dead letters that this mute has resolved automatically as unresolved again. Return how many changed."""
     causes = group_by_cause(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=MAX_DEAD_EXAMINED))
-    jobs = [job_id for cause in causes if cause.key == muted.cause for job_id in cause.jobs]
+    jobs = [job_id for cause in causes if _is_muted_by(cause, muted) for job_id in cause.jobs]
     return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0
 
 
@@ -98,7 +102,7 @@ def _resolve_selected(causes: Sequence[tuple[Cause, MutedRow]], tx: Tx, selectio
     resolved = 0
     for cause, muted in causes:
         if jobs := [job_id for job_id in cause.jobs if job_id in chosen]:
-            resolved += _resolve(tx, replace(cause, jobs=jobs), muted.muted_by, muted.notes)
+            resolved += _resolve(tx, replace(cause, key=muted.cause, jobs=jobs), muted.muted_by, muted.notes)
     return resolved
 
 

@@ -17,6 +17,7 @@ from relet.formats.secret_finder import beginning
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
 from relet.operations.matching import error_contains
+from relet.operations.stored_names import full_task_name
 from relet.records.dead import CauseInfo
 from relet.records.formatting import parse_past_time
 from relet.records.record import Record, RedactedText
@@ -99,7 +100,8 @@ def _affected_customers(request: PageRequest, task: str) -> dict[str, list[Affec
     filters = _filter(request)
     by_cause = defaultdict[str, Counter[str]](Counter)
     since = parse_past_time(filters["since"], store.now(), name="since") if "since" in filters else 0
-    rows = store.insights.recent_dead_jobs(filters.get("task", task), filters.get("queue", ""), since or 0, SAMPLE_SIZE)
+    task = full_task_name(request.call, filters["task"]) if "task" in filters else task
+    rows = store.insights.recent_dead_jobs(task, filters.get("queue", ""), since or 0, SAMPLE_SIZE)
     customers = field_values(CUSTOMER, [row[2] for row in rows], [row[3] for row in rows])
     for customer, (job_task, error, *_) in zip(customers, rows, strict=True):
         if customer and ("error" not in filters or error_contains(error, filters["error"])):

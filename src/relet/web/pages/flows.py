@@ -68,6 +68,7 @@ class StepBar(Record, frozen=True):
     stack: RedactedText = ""
     child_id: UUID | None = None
     can_skip: bool = False
+    undo: str | None = None
     logs: tuple[LogEntry, ...] = ()
     x: float = 0
     width: float = 0
@@ -194,6 +195,7 @@ def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -
         error=step.error,
         stack=step.stack,
         child_id=step.child_id,
+        undo=step.undo,
         can_skip=step.kind in ("sleep", "wait") and step.state == "waiting" and step.due_at is not None,
     )
 

@@ -71,7 +71,7 @@ class PageQuery:
             term = clause[0]
             if common_field(clause) == "cause":
                 params["causes"] = [cause.value for cause in clause]
-            elif len(clause) > 1 or term.excluded or term.field in ("", "id", "tag"):
+            elif len(clause) > 1 or term.excluded or term.field in ("", "id", "tag", "batch"):
                 rest.append(clause)
             elif term.argument:
                 params.setdefault("args", []).append(term.argument)
@@ -83,6 +83,17 @@ class PageQuery:
         """Return a copy with one field set, or with that field removed if `value` is None."""
         others = tuple(clause for clause in self.clauses if any(term.field != name for term in clause))
         return PageQuery(others if value is None else (*others, (Term(name, value),)))
+
+    def with_state(self, state: State) -> PageQuery:
+        """Return a copy that searches this state. For unfinished jobs, a range of end times becomes one of enqueue times."""
+        search = self
+        for name in () if state.ended else ("since", "until"):
+            if time := self.fields.get(f"ended_{name}"):
+                search = search.with_field(f"ended_{name}", None).with_field(name, self.fields.get(name, time))
+        return search.with_field("state", state.value)
+
+    def without_times(self) -> PageQuery:
+        return PageQuery(tuple(clause for clause in self.clauses if clause[0].field not in TIME_FIELDS))
 
     def __str__(self) -> str:
         """Return the query as a user would type it."""
