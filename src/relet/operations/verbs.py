@@ -69,8 +69,8 @@ def _pending_results(rows: Sequence[JobRow], states: Mapping[bytes, State | None
 def _snooze(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
     timing_out = _timing_out_earlier(run, rows)
     why = "its wait for an event would time out before then, so use `relet flows extend` instead"
-    refusals = [refused(row.id, why, row.state) for row in rows if row.id in timing_out]
-    return refusals + _reschedule(run, [row for row in rows if row.id not in timing_out])
+    changes = iter(_reschedule(run, [row for row in rows if row.id not in timing_out]))
+    return [refused(row.id, why, row.state) if row.id in timing_out else next(changes) for row in rows]
 
 
 def _timing_out_earlier(run: ChangeRun, rows: Sequence[JobRow]) -> set[bytes]:
