@@ -7,10 +7,8 @@ from typing import Any
 import pytest
 
 from relet import App, Context, Flow, Reject
-from relet.operations import customers
-from relet.operations.tokens import make_link, make_token
-from relet.web.visitor import Role
 from tests.app.work import work_off
+from tests.support.tokens import admin_link, viewer_token
 from tests.support.waiting import until
 from tests.support.web_server import ServerThread
 from tests.web.browser.shop import *  # noqa: F403  the `app` and `served` fixtures
@@ -115,12 +113,12 @@ def test_costs_of_customers_are_complete_or_marked(
     for customer in ("small", "big", "big"):
         spend.enqueue(customer)
     work_off(app)
-    monkeypatch.setattr(customers, "USAGE_PAGE_SIZE", 2)
-    monkeypatch.setattr(customers, "COUNT_TIME_LIMIT_US", 10**9)
+    monkeypatch.setattr("relet.operations.customers.USAGE_PAGE_SIZE", 2)
+    monkeypatch.setattr("relet.operations.customers.COUNT_TIME_LIMIT_US", 10**9)
     page = new_page()
     page.goto(f"{served}/customers")
     assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$6.00", "$3.00"]
-    monkeypatch.setattr(customers, "COUNT_TIME_LIMIT_US", -1)
+    monkeypatch.setattr("relet.operations.customers.COUNT_TIME_LIMIT_US", -1)
     assert "lower bounds" in text_of(page, f"{served}/customers")
     assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$2.00+"]
     header, row = page.request.get(f"{served}/export/customers.csv").text().splitlines()
@@ -211,10 +209,9 @@ def test_postponed_webhook_message_can_be_sent_now(new_page: NewPage, served: st
 
 
 def test_audit_log_names_targets_and_refusals_and_tokens_show_their_end(new_page: NewPage, app: App):
-    with app._shared_store.use() as store:
-        link = make_link(store, Role.ADMIN, "root")
-        viewer = make_token(store, "vera", Role.VIEWER, "root")
-        make_token(store, "old", Role.VIEWER, "root", lasts_us=1)
+    link = admin_link(app)
+    viewer = viewer_token(app, "vera")
+    viewer_token(app, "old", lasts_us=1)
     app.customers.hold("globex", reason="import loop")
     with ServerThread(app) as server:
         root = server.base.removesuffix("/admin/workers")
