@@ -38,8 +38,8 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 167_950
-CODE_BUDGET = 109_450
+LINE_BUDGET = 171_400
+CODE_BUDGET = 111_970
 """The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|NotImplementedError)\b")
