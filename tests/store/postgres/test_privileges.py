@@ -342,6 +342,8 @@ def test_database_roles_have_the_same_access_after_a_dump_and_restore(
     restored_url = pg.url(database)
     try:
         subprocess.run([programs / "pg_restore", *options, "-d", restored_url, dump], check=True)
+        with closing(open_postgres(restored_url)) as store:
+            store.adopt()
         with psycopg.connect(restored_url, autocommit=True) as restored:
             if options:
                 restored.execute((WORKER.format(role=worker) + READERS["backup"].format(role=reader)).encode())
