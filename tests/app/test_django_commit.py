@@ -147,3 +147,15 @@ def test_routine_is_triggered_at_the_commit(apart: App):
         job = routine.enqueue()
 
     assert [run.job_id for run in apart.routines["remind"].history()] == [job.id]
+
+
+def test_routine_that_is_refused_at_the_commit_spares_the_later_jobs(apart: App, caplog):
+    routine = apart.routine(cron="0 0 1 1 *")(remind)
+    mail = apart.task(name="mail")(lambda: None)
+    routine.enqueue()
+    with transaction.atomic():
+        routine.enqueue()
+        later = mail.enqueue()
+
+    assert (later.state, len(apart.jobs.list())) == ("ready", 2)
+    assert "its last run has not finished" in caplog.text

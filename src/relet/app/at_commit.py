@@ -6,7 +6,6 @@ A rollback then takes the change back. A crash right after the commit can still 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -48,8 +47,14 @@ class AtCommit:
         """Call `action` when this transaction has committed, and so has any that is open on another database."""
 
         def on_commit() -> None:
-            outer = self.find(self._app)
-            action() if outer is None else outer.run(action)
+            if (outer := self.find(self._app)) is not None:
+                outer.run(action)
+                return
+            try:
+                action()
+            except (Refused, NotFound) as error:
+                # Raising would make Django skip the commit's remaining callbacks, and so lose their jobs.
+                get_logger().error("a change was refused after the commit of its transaction: %s", describe(error))
 
         self._connection.on_commit(on_commit)
 
@@ -71,7 +76,6 @@ class AtCommit:
         try:
             answers = self._app._commit(jobs, batches)
         except (Refused, NotFound, UsageError) as error:
-            # Raising would make Django skip the commit's remaining callbacks, and so lose their jobs.
             problem = f"refused after the commit of its transaction: {describe(error)}"
             with self._app._shared_store.use() as store:
                 store.reject_relayed(self._app.ids.job().hex(), OutboxEntry(list(jobs), list(batches)), problem)
@@ -103,12 +107,7 @@ class AtCommit:
                 "with that key could arrive first, and be dropped. Nothing was cancelled. To replace the job, enqueue "
                 "with on_conflict='replace'. Otherwise cancel it in transaction.on_commit()."
             )
-
-        def cancel_if_stored() -> None:
-            with suppress(NotFound):
-                cancel()
-
-        self.run(cancel_if_stored)
+        self.run(cancel)
 
     def _has_unique_key(self, job_ids: Sequence[bytes]) -> bool:
         with self._app._shared_store.use("read") as store:
