@@ -36,7 +36,7 @@ class Bed(ABC):
         *("waiting", "edge", "batch", "member"),
         *("flow", "step", "event"),
         *("schedule", "firing", "share", "weight"),
-        *("gate", "slot"),
+        *("gate", "slot", "limit_plan"),
         *("order_line", "order_arrival"),
         *("breaker", "probe"),
         *("token", "visit", "audit", "once"),

@@ -70,6 +70,7 @@ class _Snapshot:
             self.slots,
             gates,
             rules,
+            plans,
             self.retried,
             self.fan_outs,
         ) = bed.all_rows(
@@ -87,6 +88,7 @@ class _Snapshot:
             + ["select limit_name, key, job_id from relet.slot where epoch >= 0"]
             + ["select limit_name, key, next_at, paused_until from relet.gate"]
             + ["select name, concurrency, rates, paused_until from relet.limit_rule"]
+            + ["select limit_name, key, concurrency, rates from relet.limit_plan"]
             + ["select job_id from relet.log_line where substr(message, 1, 21) = 'retried from the dead'"]
             + ["select parent_id from relet.crowd"]
         )
@@ -101,6 +103,7 @@ class _Snapshot:
         self.lined = {job_id: (name, key) for job_id, name, key in lined}
         self.gates = {(name, key): (next_at, paused) for name, key, next_at, paused in gates}
         self.rules = {name: row for name, *row in rules}
+        self.plans = {(name, key): row for name, key, *row in plans}
         self.sessions = {row[0] for row in sessions}
         self.attempts: dict[bytes, list[int]] = defaultdict(list)
         for job_id, epoch in attempts:
@@ -252,6 +255,8 @@ def _check_keyed_limits(found: _Snapshot) -> None:
         assert (name, key) in found.gates, f"{what}, which has no row in `gate`"
         next_at, key_paused = found.gates[name, key]
         concurrency, rates, paused = found.rules.get(name, (1, "[]", None))
+        own_concurrency, own_rates = found.plans.get((name, key), (None, None))
+        concurrency, rates = own_concurrency or concurrency, own_rates or rates
         if next_at is None and not (paused or key_paused or json.loads(rates)):
             most = 10**9 if concurrency is None else concurrency
             assert passed[name, key] >= most, f"{what}, which has free capacity and no scheduled check"

@@ -37,12 +37,26 @@ class KeyInfo(Record, frozen=True):
     pause_reason: RedactedText | None = None
     used_of: dict[str, int] = msgspec.field(name="used", default_factory=dict[str, int])
     """The current usage of each rate of this limit, keyed by rate, for example `{"50/min": 3}`."""
+    concurrency: int | None = None
+    """How many jobs with this key may run at once, according to its plan or else the limit."""
+    rate: str | None = None
+    """How often jobs with this key may start, according to its plan or else the limit."""
+    plan: str | None = None
+    """The values that were set for this key alone, such as "5 at once, 600/min". None if it has none."""
 
     @classmethod
     def of(cls, row: GateRow, now: int) -> KeyInfo:
         """Build the record from a store row."""
         used_of = {str(rate): used for rate, used in zip(row.rule.rates, row.used, strict=True)}
-        return cls._from(row, opens_at=_finite_time(row.opens_at), used_of=used_of, **_pause_fields(row, now))
+        return cls._from(
+            row,
+            opens_at=_finite_time(row.opens_at),
+            used_of=used_of,
+            concurrency=row.rule.concurrency,
+            rate=format_rates(row.rule.rates) or None,
+            plan=None if row.plan is None else str(row.plan),
+            **_pause_fields(row, now),
+        )
 
 
 class LimitInfo(Record, frozen=True):
@@ -73,6 +87,8 @@ class LimitInfo(Record, frozen=True):
     waiting: int
     """The number of jobs that are waiting for the limit to let them through."""
     pause_reason: RedactedText | None = None
+    plans: int = 0
+    """The number of keys that have their own concurrency or rate, counted up to 10,000."""
 
     @classmethod
     def of(cls, row: LimitRow, now: int) -> LimitInfo:

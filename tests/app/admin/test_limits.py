@@ -297,3 +297,51 @@ def test_running_job_can_list_its_own_concurrency_limits() -> None:
         run.enqueue()
         t.run_until_idle()
         assert t.result(run).value == ["a"]
+
+
+def test_plan_can_be_set_before_any_worker_has_started_and_removed_again(app: App) -> None:
+    @app.task(limits=[Limit("crm", concurrency=1, rate="9/min", per="{customer_id}")])
+    def sync(customer_id: int) -> None: ...
+
+    crm = app.limits["crm"]
+    crm.set(key=7, concurrency=5, rate="600/min")
+    crm.set(key=8, concurrency=2)
+    crm.set(key=7, concurrency=None)
+
+    keys = crm.keys()
+    assert [(key.key, key.plan, key.concurrency, key.rate) for key in keys] == [
+        ("7", "600/min", 1, "600/min"),
+        ("8", "2 at once", 2, "9/min"),
+    ]
+    assert (crm.status().rule, crm.status().origin, crm.status().plans) == ("1 at once, 9/min", "code", 2)
+    crm.pause(8)
+    assert [key.paused for key in crm.keys(after=7)] == [True]
+    assert crm.resume(8)
+    assert [crm.forget(key=7), crm.forget(key=7)] == [True, False]
+    assert crm.status().plans == 1
+
+
+@pytest.mark.parametrize("key", [None, "", True, 1.5])
+def test_plan_with_an_invalid_key_changes_nothing(app: App, key: Any) -> None:
+    app.limits["crm"].set(concurrency=1)
+
+    with pytest.raises(UsageError, match="key"):
+        app.limits["crm"].set(key=key, concurrency=5)
+
+    assert (app.limits["crm"].status().concurrency, app.limits["crm"].status().plans) == (1, 0)
+
+
+def test_plan_for_an_unknown_limit_is_refused(app: App) -> None:
+    with pytest.raises(NotFound):
+        app.limits["cmr"].set(key=7, concurrency=5)
+
+
+def test_limit_counts_per_customer_only_if_every_task_has_the_customer_as_its_key(app: App) -> None:
+    crm, mixed = (Limit(name, concurrency=1, per="{n}") for name in ("crm", "mixed"))
+    app.task(name="order", limits=[mixed])(lambda n: None)
+    app.task(name="sync", fair_by="{n}", limits=[crm, mixed])(lambda n: None)
+    for name in ("crm", "mixed"):
+        app.limits[name].set(key=7, concurrency=5)
+
+    with app._shared_store.use() as store:
+        assert store.erase_limit_keys("7") == (1, (), ("mixed",))

@@ -63,3 +63,16 @@ def test_ls_and_show_mark_which_limits_are_paused(cli: Cli) -> None:
     assert [row[0] for row in cli("limits", "ls").rows if "resumes" in row] == ["stripe"]
     lines = cli("limits", "show", "mailer").out.splitlines()
     assert [line.split()[0] for line in lines if "paused" in line] == ["acme"]
+
+
+def test_plan_of_a_key_is_set_shown_and_removed(cli: Cli) -> None:
+    assert (
+        "set key 007 of 1 limit" in cli("limits", "set", "stripe", "--key", "007", "--concurrency", "5", "--json").err
+    )
+    assert "007  0 admitted, 0 waiting, 0 used of 3/5s  (plan: 5 at once)" in cli("limits", "show", "stripe").out
+
+    cli("limits", "forget", "stripe", "--key", "007")
+
+    shown = cli("limits", "show", "stripe").out
+    assert "plan" not in shown
+    assert "1 at once, 3/5s" in shown
