@@ -14,8 +14,9 @@ from relet.errors import DefinitionError, SettingsError, UsageError
 from relet.formats.duration import format_us, is_duration_text
 from relet.formats.textsafe import shown
 from relet.job.job import NewJob
+from relet.rules.limits.customer import CUSTOMER
 
-_KEY_OPTIONS = ("unique", "order", "fair_by")
+_KEY_OPTIONS = ("unique", "order", "customer", "fair_by")
 _KEYS_OF_OTHER_SYSTEMS = ("args", "second", "minute", "hour", "day")
 """What other job systems expect in options such as `unique` and `per`."""
 
@@ -25,7 +26,9 @@ def check_task(task: str, parameters: Collection[str], given: Mapping[str, Any])
     if problem := _list_as_queue(given.get("queue") or ""):
         raise DefinitionError(f"task {task!r}: {problem}")
     keys = [(name, given.get(name)) for name in _KEY_OPTIONS]
-    keys += [("per", limit.per) for limit in given.get("limits", ())]
+    # Unless the task declares a customer, per="customer" may be meant as its parameter of that name.
+    is_clear = CUSTOMER not in parameters or given.get("customer") or given.get("fair_by")
+    keys += [("per", limit.per) for limit in given.get("limits", ()) if not (limit.per == CUSTOMER and is_clear)]
     for option, key in keys:
         if not key or not _is_constant(key):
             continue

@@ -126,6 +126,7 @@ def _changed_keys(call: Invocation, job_id: bytes, args: str) -> dict[str, Any]:
     if row is None or task is None:
         return {}
     stored = options_of(row.options)
+    task = task._with_customer_of(stored)
     try:
         arguments = _decode_arguments(task._codec, args)
         new = task._new_job_from_json(job_id, args, lambda: arguments).options

@@ -79,8 +79,10 @@ class SetBudget(OneBudget):
     queue: str | None = None
     task: str | None = None
     model: str | None = None
+    customer: str | None = None
     tenant: str | None = None
-    per: Literal["", "tenant"] | None = None
+    """The older name of `customer`, also as the value of `per`."""
+    per: Literal["", "customer", "tenant"] | None = None
     closes: list[Name] | None = None
     limit: str | None = None
     warn: str | float | None = None
@@ -105,7 +107,7 @@ class LiftBudget(OneBudget):
     """The budget to suspend until the end of its current period, such as the current day."""
 
     key: str = ""
-    """The tenant that may exceed the budget, if the budget applies per tenant."""
+    """The customer who may exceed the budget, if it applies per customer."""
 
 
 @act("budgets.lift", "/budgets/{name}/lift")

@@ -23,6 +23,7 @@ from relet.operations.bulk_preview import note_spared_flows, preview_of
 from relet.operations.bulk_steps import backup_of, encode_request, request_of, snapshot_of, step, with_visibility
 from relet.operations.cancels import choice_of, require_choice
 from relet.operations.change_run import ChangeRequest
+from relet.operations.guessed_customers import refuse_guess
 from relet.operations.matching import JobQuery, build_matcher, up_to
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
@@ -286,6 +287,8 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> ChangeReque
     filters = {name: getattr(params, name) for name in JobQuery.__struct_fields__}
     job_query = replace(JobQuery(**filters), **{name: time_text(at) for name, at in times.items() if at is not None})
     build_matcher(lambda: call.store, job_query, now)
+    if params.ids is None:
+        refuse_guess(call, job_query, VERBS[params.verb].states)
     return ChangeRequest(
         params.verb,
         replace(job_query, search=search_sparing_deliveries(call, job_query)),

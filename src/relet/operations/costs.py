@@ -30,7 +30,7 @@ class SumCosts(Input):
     """The grouping and the filters for cost sums. All given filters apply."""
 
     by: Annotated[list[Name], msgspec.Meta(max_length=6)] = msgspec.field(default_factory=list[str])
-    """The fields to group by: any of task, queue, model, tenant and kind, and either day or hour."""
+    """The fields to group by: any of task, queue, model, customer and kind, and either day or hour."""
     since: str | float = "30d"
     """The start of the period: a time, or a duration before now."""
     until: str | float | None = None
@@ -38,7 +38,9 @@ class SumCosts(Input):
     task: str = ""
     queue: str = ""
     model: str = ""
+    customer: str = ""
     tenant: str = ""
+    """The older name of `customer`."""
 
 
 class CostList(Record, frozen=True):
@@ -56,10 +58,12 @@ def add_up(call: Invocation, params: SumCosts) -> CostList:
     until = now + 1 if params.until is None else _parse_time(params.until, now, "until")
     step_us = HOUR if "hour" in by or (now - since <= HOURLY_PERIOD_US and "day" not in by) else DAY
     group_by = [
-        *(name for name in GROUP_FIELDS if name in by),
+        *(name for name in GROUP_FIELDS if name in by and name != "customer"),
+        *(["tenant"] if "customer" in by else []),
         *(["at"] if any(name in TIME_GROUPS for name in by) else []),
     ]
-    names = {name: getattr(params, name) for name in ("task", "queue", "model", "tenant")}
+    names = {name: getattr(params, name) for name in ("task", "queue", "model")}
+    names["tenant"] = params.customer or params.tenant
     cost_filter = CostFilter(step_us, start_of(max(0, since), step_us), until, group_by, limit=MAX_SUMS, **names)
     return CostList([Cost.of(row, by) for row in call.store.insights.spent(cost_filter)])
 

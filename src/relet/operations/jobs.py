@@ -211,7 +211,10 @@ class EnqueueJob(Input):
     tags: dict[str, str] | None = None
     requires: dict[str, str | int | float | bool] | None = None
     """The capabilities that a worker must offer to run the job."""
+    customer: str | None = None
+    """The id of the job's customer, or a template such as "{customer_id}"."""
     fair_by: str | None = None
+    """The older name of `customer`."""
     order: str | None = None
     """The job's order key. Jobs with the same order key run one at a time, in order.
 

@@ -15,7 +15,7 @@ from relet.rules.costs.budget import BudgetUsage, missing_price_text
 from relet.rules.costs.costs import decimal_of
 from relet.store.port.metrics import BudgetRow, CostRow
 
-GROUP_FIELDS = ("task", "queue", "model", "tenant", "kind")
+GROUP_FIELDS = ("task", "queue", "model", "customer", "tenant", "kind")
 TIME_GROUPS = ("day", "hour")
 
 
@@ -40,14 +40,18 @@ class Cost(Record, frozen=True):
     queue: str | None = None
     model: str | None = None
     """The name of the AI model that the usage was reported for, or empty if the job named no model."""
+    customer: RedactedText | None = None
     tenant: RedactedText | None = None
+    """The older name of `customer`, which is set if you have grouped by that name."""
     kind: str | None = None
     """The kind of usage that was reported, such as "cost", "input_tokens" or "pages"."""
 
     @classmethod
     def of(cls, row: CostRow, by: Collection[str]) -> Cost:
         """Build the record from a store row. The grouping fields that `by` does not name are None."""
-        names: dict[str, Any] = {name: getattr(row, name) for name in GROUP_FIELDS if name in by}
+        names: dict[str, Any] = {
+            name: getattr(row, "tenant" if name == "customer" else name) for name in GROUP_FIELDS if name in by
+        }
         at = from_at(row.at) if any(name in TIME_GROUPS for name in by) else None
         return cls(row.unit, decimal_of(row.total), at, **names)
 

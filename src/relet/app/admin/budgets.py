@@ -49,7 +49,7 @@ class Budget(Handle):
     def lift(self, key: str = "", *, by: str = "") -> bool:
         """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        If the budget has `per="tenant"`, pass a tenant's name as `key` to let that tenant overspend. Without `key`, no
+        If the budget has `per="customer"`, pass a customer's id as `key` to let that customer overspend. Without `key`, no
         tenant's budget is lifted.
 
         Returns False if the budget was not blocking any queue or `Limit`. Raises NotFound if the budget does not exist.
@@ -63,7 +63,7 @@ class Budget(Handle):
     def status(self, key: str = "") -> BudgetUse:
         """Return the budget's spending in the current period. Raises NotFound if the budget does not exist.
 
-        If the budget has `per="tenant"`, pass a tenant's name as `key` to get that tenant's spending.
+        If the budget has `per="customer"`, pass a customer's id as `key` to get that customer's spending.
         """
         return run_operation(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 

@@ -16,6 +16,7 @@ from typing import Any
 from relet.app.admin.base import AdminNamespace, task_name_of
 from relet.app.tasks.task import Task
 from relet.formats.duration import Duration
+from relet.job.job import CustomerId
 from relet.operations import costs
 from relet.operations.python import run_operation
 from relet.records.costs import Cost
@@ -34,14 +35,16 @@ class Costs(AdminNamespace):
         task: str | Task[..., Any] = "",
         queue: str = "",
         model: str = "",
-        tenant: str = "",
+        customer: CustomerId = "",
+        tenant: CustomerId = "",
     ) -> list[Cost]:
         """Add up the costs that jobs have reported, including those of failed runs and deleted jobs.
 
-        - `by`: the fields to group by: any of "task", "queue", "model", "tenant" and "kind", and "day" or "hour".
+        - `by`: the fields to group by: any of "task", "queue", "model", "customer" and "kind", and "day" or "hour".
         - `since`: the start of the period, as a datetime or a duration before now. The default is 30 days ago.
         - `until`: the end of the period. The default is now.
-        - `task`, `queue`, `model`, `tenant`: count only the costs that match these values.
+        - `task`, `queue`, `model`, `customer`: count only the costs that match these values. `tenant` is the older
+          name of `customer`.
 
         Relet stores only totals per hour (kept for 35 days) and per day (kept for 400 days). It widens your period to
         whole hours if you group by "hour", or if `since` is at most two days ago. For example, 10:20 to 11:40 becomes
@@ -49,7 +52,7 @@ class Costs(AdminNamespace):
 
         Returns at most 10,000 rows, sorted by time and name. Raises UsageError for an invalid argument.
         """
-        filters = {"task": task_name_of(task), "queue": queue, "model": model, "tenant": tenant}
+        filters = {"task": task_name_of(task), "queue": queue, "model": model, "customer": customer, "tenant": tenant}
         group_by = [by] if isinstance(by, str) else list(by)
         return run_operation(self._app, costs.add_up, by=group_by, since=since, until=until, **filters).costs
 

@@ -149,7 +149,7 @@ class _WasmTaskBody:
 
     def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         task = self._task
-        ctx, *rest = args if task._takes_context else (task.app._direct_call_context(task.name), *args)
+        ctx, *rest = args if task._takes_context else (task.app._direct_call_context(task.name, ""), *args)
         bound = task._codec.signature.bind(*rest, **kwargs)
         bound.apply_defaults()  # Pass default values explicitly, because the module cannot see the Python signature.
         return self._command.run(ctx, task._codec.encode_args(bound.args, bound.kwargs))

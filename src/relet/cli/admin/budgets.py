@@ -35,9 +35,11 @@ def configure(parser: Parser) -> None:
 
 def _configure_set(parser: Parser) -> None:
     parser.add_argument("amount", nargs="?", help='"20 USD/day": an amount for an hour, day, week or month, in UTC')
-    for name in ("queue", "task", "model", "tenant"):
+    for name in ("queue", "task", "model", "customer", "tenant"):
         parser.add_argument(f"--{name}", metavar="NAME", help=f"count only the costs of this {name}")
-    parser.add_argument("--per", choices=("tenant", ""), help="apply the amount to each tenant separately")
+    parser.add_argument(
+        "--per", choices=("customer", "tenant", ""), help="apply the amount to each customer separately"
+    )
     parser.add_argument(
         "--closes", action="append", metavar="QUEUE", help="a queue to stop when it is used up (default: --queue)"
     )

@@ -22,7 +22,7 @@ def configure(parser: Parser) -> None:
     )
     parser.add_argument("--since", default="30d", metavar="WHEN", help='"30d" ago (the default), or an ISO 8601 time')
     parser.add_argument("--until", metavar="WHEN", help="the end of the period (now)")
-    for name in ("task", "queue", "model", "tenant"):
+    for name in ("task", "queue", "model", "customer", "tenant"):
         parser.add_argument(f"--{name}", default="", metavar="NAME", help=f"only costs of this {name}")
 
 

@@ -23,6 +23,7 @@ from relet.job.repeat_keys import repeat_key
 from relet.job.state import State
 from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
+from relet.rules.limits.customer import customer_of
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 from relet.work.runs import checkpoints
@@ -59,6 +60,7 @@ def prepare_call(app: App, task: AnyTask, row: JobRow) -> Callable[[], Trial[Any
         fired=options.fire,
         prices=app.prices,
         headers=options.headers,
+        customer=customer_of(options),
         idempotency_key=repeat_key(options, row.args),
     )
     run = DetachedRun(task.name, app.clock, app.ids, app.prices)

@@ -17,6 +17,7 @@ from relet.formats.textsafe import clip
 from relet.job.requirements import version_in, version_need
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.snapshot import Snapshot
+from relet.records.admin import HoldInfo
 from relet.records.formatting import plural
 from relet.records.record import compact, decode_object, decode_string_list, redact_data
 from relet.rules.limits.limits import FOREVER
@@ -219,10 +220,12 @@ def held_customers(snapshot: Snapshot) -> Problems:
     """
     held_since = {group.name: group.since_at for group in snapshot.facts.stuck[StuckReason.PAUSED_CUSTOMER]}
     for hold in snapshot.store.insights.holds():
-        customer = f"{hold.field} {hold.value}" if snapshot.names_customers else "a customer"
+        field = HoldInfo.of(hold).field
+        customer = f"{field} {hold.value}" if snapshot.names_customers else "a customer"
         what = f"{customer} is {f'throttled to {hold.rate}' if hold.rate else 'paused'} by {hold.created_by}"
-        page = f"/customers?{urlencode({'field': hold.field})}"
-        fix = ("customers.resume", {"field": hold.field, "value": hold.value}) if snapshot.names_customers else None
+        page = f"/customers?{urlencode({'field': field})}"
+        resume = {"field": field, "value": hold.value, "only": "throttle" if hold.rate else "pause"}
+        fix = ("customers.resume", resume) if snapshot.names_customers else None
         problem = Problem(
             Kind.CUSTOMER_HELD, hold.name, "info", what, "relet customers holds", hold.created_at, page, fix=fix
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
+from itertools import product
 from shlex import quote
 
 from msgspec.structs import replace
@@ -12,10 +13,12 @@ from relet.errors import UsageError
 from relet.formats.cron import REMEMBERED_SCHEDULES, zone_of
 from relet.formats.duration import format_us
 from relet.formats.ids import id_text
+from relet.job.state import State
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
 from relet.operations.problems.runs import LONG_RUN_US, hung_runs, is_overdue
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural
+from relet.rules.limits.customer import CustomerHold
 from relet.rules.monitoring.alerts import Severity
 from relet.rules.monitoring.cause import display_line
 from relet.rules.schedules.recurrence import Recurrence
@@ -132,7 +135,7 @@ def _overdue(row: ScheduleRow, snapshot: Snapshot) -> Problems:
 def _skipped(
     row: ScheduleRow, snapshot: Snapshot, retrying: Mapping[bytes, FailedJob], hung: Mapping[bytes, RunningJob]
 ) -> Problems:
-    """Report due times that are skipped behind a run that keeps failing or snoozing, or hangs. A slow run is normal."""
+    """Report due times that are skipped behind a run that keeps failing or snoozing, hangs, or waits for a paused customer."""
     if not row.live or row.definition.overlap == "allow":
         return
     job_id = row.live[0]
@@ -151,11 +154,30 @@ def _skipped(
         because = f"has been snoozing for {format_us(snapshot.now - snoozed.first_failed_at)}"
         since_at = snoozed.first_failed_at
         alert_key = ""
+    elif row.progress.missed and (pause := _pause_of_child(snapshot, job_id)):
+        because = "waits for a job of a paused customer"
+        since_at = pause.created_at
+        alert_key = ""
     else:
         return
     what = f"has skipped {plural(row.progress.missed, 'due time')}, because its previous run {because}"
     problem = _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, f"relet why {id_text(job_id)}", since_at)
     yield replace(problem, advisory=True, alerted_with=alert_key)
+
+
+def _pause_of_child(snapshot: Snapshot, flow_id: bytes) -> CustomerHold | None:
+    """Return a customer's pause that holds a job which this flow waits for, even through other flows."""
+    insights = snapshot.store.insights
+    pauses = [hold for hold in insights.holds() if not hold.rate]
+    flows = [flow_id] if pauses else []
+    while flows:
+        waited_for = [step.child_id for steps in insights.open_steps(flows).values() for step in steps if step.child_id]
+        children = [child for child in insights.jobs_by_id(waited_for).values() if not child.state.ended]
+        for child, pause in product(children, pauses):
+            if child.state is not State.RUNNING and pause.covers(child.args, child.options):
+                return pause
+        flows = [child.id for child in children if child.epoch]
+    return None
 
 
 def _keeps_failing(snapshot: Snapshot, job: FailedJob) -> bool:

@@ -17,6 +17,7 @@ from relet.operations.operation import AnyOperation, Input
 from relet.records.admin import HoldInfo
 from relet.records.formatting import parse_past_time
 from relet.records.record import decode_object
+from relet.rules.limits.customer import all_hold_names
 from relet.store.port.store import Store
 from relet.web.filters import absolute
 
@@ -37,11 +38,17 @@ def change_since(store: Store, operation: AnyOperation, params: Input, seen_at: 
     return ""
 
 
+def holds_of(store: Store, fields: Mapping[str, Any]) -> list[HoldInfo]:
+    """Return the pause and the throttle of the customer that a form names."""
+    field, value = str(fields.get("field", "customer")), str(fields["value"])
+    names = {*all_hold_names(field, value), *all_hold_names(field, value.strip())}
+    return [HoldInfo.of(hold) for hold in store.insights.holds() if hold.name in names]
+
+
 def replaced_pause(store: Store, fields: Mapping[str, Any]) -> str:
-    """Return a warning if a new pause or throttle would replace a customer's pause, or else ""."""
-    customer = fields.get("field", "customer"), fields["value"]
-    for hold in map(HoldInfo.of, store.insights.holds()):
-        if (hold.field, hold.value) == customer and hold.rate is None:
+    """Return a warning if a new pause would replace a customer's pause, or else ""."""
+    for hold in holds_of(store, fields):
+        if hold.rate is None and not fields.get("rate"):
             return redact(f"This replaces the pause by {hold.created_by}{f': {hold.reason}' if hold.reason else '.'}")
     return ""
 

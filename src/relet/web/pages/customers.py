@@ -1,4 +1,4 @@
-"""The page that groups jobs by customer, tenant or any argument, with buttons to pause, throttle or cancel a group."""
+"""The page that groups jobs by customer or by any argument, with buttons to pause, throttle or cancel a group."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def load_page(request: PageRequest) -> PageData:
     }
     return {
         "field": checked_field(_field(request)),
-        "choices": [CUSTOMER, TENANT, *sorted(argument_fields)],
+        "choices": [CUSTOMER, *sorted(argument_fields)],
         "period": range_of(request, "24h").name,
     }
 
