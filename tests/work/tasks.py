@@ -317,6 +317,12 @@ async def call_partner(path: str, tenant: str, seconds: float, again: float) -> 
     return await nap.fn(path, seconds, again)
 
 
+@app.task(executor="process", limits=[Limit("pages", rate="9/hour")])
+def fetch_pages(ctx: Context) -> None:
+    ctx.limits["pages"].take(2)
+    ctx.limits["pages"].take(3)
+
+
 @app.task
 def report(ctx: Context) -> str:
     ctx.progress(25, "a quarter")

@@ -339,7 +339,7 @@ def test_plan_for_an_unknown_limit_is_refused(app: App) -> None:
 def test_limit_counts_per_customer_only_if_every_task_has_the_customer_as_its_key(app: App) -> None:
     crm, mixed = (Limit(name, concurrency=1, per="{n}") for name in ("crm", "mixed"))
     app.task(name="order", limits=[mixed])(lambda n: None)
-    app.task(name="sync", fair_by="{n}", limits=[crm, mixed])(lambda n: None)
+    app.task(name="sync", customer="{n}", limits=[crm, mixed])(lambda n: None)
     for name in ("crm", "mixed"):
         app.limits[name].set(key=7, concurrency=5)
 

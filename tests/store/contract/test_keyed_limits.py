@@ -639,3 +639,17 @@ def test_setting_a_shared_limit_cannot_overwrite_a_queue_limit(store: Store):
     (queue,) = store.insights.queues()
     assert queue.limit is not None
     assert queue.limit.rule == QueueRule(3)
+
+
+@pytest.mark.parametrize("rate", ["1/s", "1/4s", "1/min"])
+def test_pruning_keeps_the_recent_usage_of_an_idle_key(store: Store, rate: str):
+    limit(store, rate=rate)
+    jobs = limited_jobs(2, "7")
+    put(store, jobs[0])
+    worker = Worker(store)
+    worker.end(worker.take(), Ended.SUCCESS)
+
+    store.prune(DAY, DAY, 100)
+    put(store, jobs[1])
+
+    assert states(store, jobs) == "Sw"

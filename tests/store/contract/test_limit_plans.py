@@ -134,3 +134,15 @@ def test_erasing_a_customer_leaves_other_limits_and_keys_in_use(store: Store, be
     plans = bed.rows("select limit_name, key from relet.limit_plan order by 1")
     assert plans == [("busy", "7"), ("orders", "7"), ("stripe", "8")]
     assert bed.rows("select limit_name from relet.gate union select limit_name from relet.tally") == [("busy",)]
+
+
+def test_requests_of_a_job_replace_its_start_and_keep_to_the_plan(store: Store):
+    limit(store, rate="1/hour")
+    plan(store, "7", rate="2/hour")
+    put(store, *limited_jobs(1, "7"))
+    claim = Worker(store).take()
+
+    waits = [store.take_units([(claim.job_id, claim.epoch)], ("stripe", "7"), 1) for _ in range(3)]
+
+    assert waits[:2] == [0, 0]
+    assert waits[2] > 3600 * SECOND

@@ -297,6 +297,14 @@ def test_undo_button_resumes_a_limit_that_was_paused_for_one_customer(open_site:
     assert not app.limits["stripe"].resume("acme"), "it was still paused"
 
 
+def test_page_of_a_limit_shows_the_plan_of_an_idle_key(open_site: TestClient, app: App):
+    app.limits["stripe"].set(concurrency=1)
+    app.limits["stripe"].set(key=7, concurrency=5, rate="600/min")
+    page = open_site.get(f"{BASE}/limits/stripe").text
+    assert "5 at once, 600/min" in page
+    assert "0 of 5" in page
+
+
 def test_muting_an_already_muted_error_offers_no_undo(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "bad"})
     work_off(app)
