@@ -184,7 +184,7 @@ def test_action_that_needs_a_guess_is_refused(app, t, action):
         ran.append(account_id)
 
     push.enqueue(7)
-    with pytest.raises(UsageError, match=r"push has this id in its argument account_id.*customer='\{account_id\}'"):
+    with pytest.raises(UsageError, match=r"push have the argument account_id.*customer='\{account_id\}'"):
         ACTIONS[action](app)
     t.run_until_idle()
     assert ran == [7]
@@ -217,6 +217,22 @@ def test_action_spares_a_task_that_declares_no_customer(app, t, action):
     ACTIONS[action](app)
     t.run_until_idle()
     assert ran == [7, 7]
+
+
+def test_pause_is_refused_before_an_undeclared_task_has_a_job(app, t):
+    @app.task
+    def sync(customer_id: int) -> None: ...
+
+    with pytest.raises(UsageError, match="does not guess"):
+        app.customers.pause(7)
+
+
+def test_pause_accepts_a_task_that_takes_the_id_and_inherits_the_customer(app, t):
+    @app.task
+    def sync(customer_id: int) -> None: ...
+
+    run_as_customer(app, t, 7, lambda: sync.options(delay="1h").enqueue(7))
+    assert app.customers.pause(7).jobs == 1
 
 
 def test_pause_is_accepted_once_the_undeclared_jobs_are_held_by_argument(app, t):

@@ -22,6 +22,7 @@ LEFT_OUT = {
     "cpu": "It needs a child process.",
     "breaker": "Breakers are applied by the consumer of a real worker, which the harness does not have.",
     "atomic": "It needs the application's database, and does not change how a job moves. See tests/atomic.",
+    "customer": "The sequences use its older name, fair_by.",
     "isolation": "It applies only to atomic tasks.",
 }
 
@@ -29,7 +30,12 @@ LEFT_OUT = {
 def test_sequence_generator_covers_every_task_and_enqueue_option():
     """If this fails for a new option, add it to `calls.OPTIONS`, and add its promise to the model."""
     # An idempotency key only decides whether a job is created. The sequences in `tests/store/routes` combine it.
-    assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx", "idempotency_key"}
+    assert CallOptions.__annotations__.keys() == {
+        *OPTIONS,
+        "tx",
+        "idempotency_key",
+        "customer",
+    }  # `fair_by` stands for it.
     assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
 
 

@@ -7,7 +7,7 @@ from relet.clock import Clock
 def make_shop(url: str, clock: Clock | None = None) -> App:
     app = App(url, clock=clock)
 
-    @app.task(name="charge", retry=1)
+    @app.task(name="charge", retry=1, customer="{customer}")
     def charge(ctx: Context, customer: str, n: int = 0, fails: str = "", password: str = "") -> None:
         ctx.cost("0.25")
         if fails:

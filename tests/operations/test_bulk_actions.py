@@ -56,7 +56,7 @@ def test_bulk_preview_and_dry_run_agree_with_the_filtered_job_list(app: App):
     queries: list[tuple[Any, int]] = [
         ({"customer": "acme"}, 2),
         ({"customer": "gold"}, 1),
-        ({"tenant": "acme"}, 0),
+        ({"tenant": "acme"}, 2),
         ({"args": {"customer": "acme", "n": 1}}, 1),
         ({"text": "üNÏ"}, 1),
         ({"text": "declined 1"}, 1),
@@ -114,7 +114,7 @@ def test_filtering_by_argument_value_finds_jobs_regardless_of_how_their_json_is_
     with app._shared_store.use() as store:
         store.enqueue([NewJob(app.ids.job(), "charge", args=args) for args in spelt])
     charges(app, "other", 5)
-    queries: list[Any] = [{"customer": "Mü_%"}, {"args": {"n": 100.0}}, {"args": {"n": [1, 2]}}]
+    queries: list[Any] = [{"args": {"customer": "Mü_%"}}, {"args": {"n": 100.0}}, {"args": {"n": [1, 2]}}]
     for query, count in zip(queries, (2, 1, 1), strict=True):
         listed = [len(list(app.jobs.walk(**one))) for one in (query, query | {"state": "ready"})]
         assert [*listed, app.bulk.preview("cancel", **query).matched] == [count] * 3, query

@@ -17,7 +17,7 @@ def app() -> App:
     app = make_shop("sqlite:///:memory:")
     charge = app.tasks["charge"]
 
-    @app.task(name="order", retry=1)
+    @app.task(name="order", retry=1, customer="{customer}")
     def order(flow: Flow, customer: str, has_bug: bool = False) -> None:
         flow.run(charge.call(f"child of {customer}"))
         assert not has_bug

@@ -38,7 +38,7 @@ def refunds(app: App) -> list[str]:
     """Start a flow that pays and then waits for the event "approved". Return the list that records its refunds."""
     made: list[str] = []
 
-    @app.task(name="pay")
+    @app.task(name="pay", customer="{customer}")
     def pay(customer: str) -> str:
         return customer
 
@@ -46,7 +46,7 @@ def refunds(app: App) -> list[str]:
     def refund(receipt: str) -> None:
         made.append(receipt)
 
-    @app.task(name="order")
+    @app.task(name="order", customer="{customer}")
     def order(flow: Flow, customer: str) -> None:
         flow.step(pay.call(customer), undo=refund)
         flow.wait_for("approved", bool)

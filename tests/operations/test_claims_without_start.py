@@ -14,7 +14,7 @@ def app() -> App:
 
 @pytest.mark.parametrize("rate", [None, "1/h"], ids=["pause", "throttle"])
 def test_job_can_expire_while_its_customer_is_paused_or_throttled(app: App, t: Harness, rate: str | None):
-    @app.task(name="send", expires="1m")
+    @app.task(name="send", expires="1m", customer="{customer}")
     def send(customer: str) -> None: ...
 
     app.customers.hold("acme", rate=rate)
@@ -29,7 +29,7 @@ def test_job_can_expire_while_its_customer_is_paused_or_throttled(app: App, t: H
 
 
 def test_expired_job_of_a_paused_customer_frees_its_unique_key(app: App, t: Harness):
-    @app.task(name="send", expires="1m", unique="send")
+    @app.task(name="send", expires="1m", unique="send", customer="{customer}")
     def send(customer: str) -> None: ...
 
     app.customers.hold("acme")
@@ -44,7 +44,7 @@ def test_expired_job_of_a_paused_customer_frees_its_unique_key(app: App, t: Harn
 def test_job_that_started_in_time_is_still_retried_after_its_expiry_time(app: App, t: Harness):
     runs: list[str] = []
 
-    @app.task(name="send", expires="1m", retry=Retry(2, backoff="fixed", first="1h"))
+    @app.task(name="send", expires="1m", retry=Retry(2, backoff="fixed", first="1h"), customer="{customer}")
     def send(customer: str) -> None:
         runs.append(customer)
         raise OSError("down")
@@ -60,7 +60,7 @@ def test_job_that_started_in_time_is_still_retried_after_its_expiry_time(app: Ap
 def test_harness_runs_a_paused_job_as_soon_as_the_pause_ends(app: App, t: Harness, paused: str):
     times: list[int] = []
 
-    @app.task(name="send")
+    @app.task(name="send", customer="{customer}")
     def send(customer: str) -> None:
         times.append(t.clock.now())
 
@@ -73,7 +73,7 @@ def test_harness_runs_a_paused_job_as_soon_as_the_pause_ends(app: App, t: Harnes
 
 
 def test_fake_clock_is_not_advanced_for_jobs_of_a_paused_customer(app: App, t: Harness):
-    @app.task(name="send")
+    @app.task(name="send", customer="{customer}")
     def send(customer: str) -> None: ...
 
     app.customers.hold("acme")

@@ -32,9 +32,9 @@ def test_pausing_treats_a_trailing_space_as_part_of_the_customer_name(app: App):
 
 def test_pausing_a_tenant_selects_jobs_by_tenant_and_not_by_argument(app: App):
     app.tasks["charge"].options(fair_by="acme").enqueue("other")
-    charges(app, "acme")
+    app.tasks["charge"].options(customer="other").enqueue("acme")
     assert app.customers.hold("acme", field="tenant").jobs == 1
-    assert states(app, "acme") == ["scheduled", "ready"]
+    assert (states(app, "acme"), states(app, "other")) == (["scheduled"], ["ready"])
 
 
 def test_customer_cannot_be_paused_if_its_name_looks_like_a_secret(app: App):

@@ -10,10 +10,11 @@ import pytest
 from relet import App
 from relet.clock import ManualClock
 from relet.errors import NotFound, UsageError
-from relet.job.job import After
+from relet.job.job import After, Options
 from relet.maintain.admin import TrackCauses
 from relet.operations import bulk_actions, customers
 from relet.rules.limits.customer import field_values
+from relet.testing import Harness
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.store.helpers import put_new
@@ -133,12 +134,24 @@ def test_webhook_fires_once_for_each_new_or_regressed_kind_of_failure(app: App):
 def test_customer_lookup_tolerates_a_job_with_corrupt_arguments():
     args = ['{"shop":{"id":7},"org":"a"}', "{", '{"shop":3,"client_id":1.5}', "[]"]
     assert field_values("args.shop.id", args, [None] * 4) == ["7", "", "", ""]
-    assert field_values("customer", args, [None, '{"fair":"gold"}', None, None]) == ["a", "gold", "1.5", ""]
+    assert field_values("customer", args, [None, '{"fair":"gold"}', None, None]) == ["", "gold", "", ""]
 
 
-def test_customer_of_a_job_is_inferred_from_arguments_such_as_customer_or_org():
-    args = ['{"org":"b","customer":"a"}', '{"customer":"","org":"b"}', '{"customer":{},"account_id":0}', "{}"]
-    assert field_values("customer", args, [None] * 4) == ["a", "b", "0", ""]
+@pytest.mark.parametrize("rate", ["", "1/hour"])
+def test_hold_that_an_older_release_has_stored_guesses_until_it_is_resumed(app: App, t: Harness, rate: str):
+    ran = []
+
+    @app.task
+    def push(org: str) -> None:
+        ran.append(org)
+
+    t._store.put_hold("customer", "acme", rate, None, "ann", "")
+    app.enqueue_many(push.call(org) for org in ("acme", "acme", "bolt"))
+    t.play("1m")
+    assert sorted(ran) == ["acme"] * bool(rate) + ["bolt"]
+    app.customers.resume("acme")
+    t.play("1m")
+    assert len(ran) == 3
 
 
 @pytest.mark.parametrize("state", ["scheduled", "waiting"])
@@ -150,5 +163,5 @@ def test_customer_with_many_waiting_jobs_does_not_hide_others_from_the_customer_
         parent = put_new(store)
         blocked = {"delay_us": HOUR} if state == "scheduled" else {"after": (After(parent),)}
         for name in ("acme", "flood", "acme", "flood", "flood"):
-            put_new(store, args=f'{{"customer":"{name}"}}', **blocked)
+            put_new(store, options=Options(tags={"tenant": name}), **blocked)
     assert {customer.value: customer.waiting for customer in app.customers.list()} == {"acme": 2, "flood": 2}

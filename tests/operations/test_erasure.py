@@ -20,7 +20,7 @@ def t(bed: Bed) -> Iterator[Harness]:
     """Provide a harness with one dead letter for each of the customers 3 and 4."""
     with App(bed.url) as app:
 
-        @app.task(name="invite")
+        @app.task(name="invite", customer="{customer_id}")
         def invite(customer_id: int, email: str) -> None:
             if "@" not in email:
                 raise Reject(f"{email} is not an address")

@@ -146,8 +146,8 @@ def create_jobs(t: BedHarness) -> None:
         if "dead" in name or name == "resolved":
             raise Reject("declined" if customer == "ann" else "bounced")
 
-    charge = t.app.task(name="charge", queue="shop")(run)
-    mail = t.app.task(name="mail", queue="mail")(run)
+    charge = t.app.task(name="charge", queue="shop", customer="{customer}")(run)
+    mail = t.app.task(name="mail", queue="mail", customer="{customer}")(run)
     charge.enqueue("old-dead", "ann")
     charge.enqueue("old-succeeded", "ann")
     charge.options(delay="30000d").enqueue("old-scheduled", "ann")

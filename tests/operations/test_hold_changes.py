@@ -125,7 +125,7 @@ def test_customer_pause_ends_exactly_at_its_end_time(app: App, t: Harness, store
     assert (len(app.customers.holds()), store.wake_held(100)) == (1, 0)
     t.clock.advance(1)
     assert (app.customers.holds(), store.wake_held(100)) == ([], 1)
-    assert not store.end_hold(hold_name("customer", "acme"))
+    assert not store.end_hold(hold_name("tenant", "acme"))
     with pytest.raises(NotFound):
         app.customers.resume("acme")
 

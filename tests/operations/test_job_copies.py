@@ -243,7 +243,7 @@ def test_restored_job_runs_if_its_customer_is_no_longer_paused(app: App, t: Harn
 
     def select_and_resume(store, *args):
         selected = select(store, *args)
-        store.end_hold(hold_name("customer", "ann"))
+        store.end_hold(hold_name("tenant", "ann"))
         store.wake_held(10)
         return selected
 

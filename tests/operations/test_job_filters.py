@@ -24,7 +24,7 @@ def history(app: App, t: Harness) -> None:
     """Create jobs with different histories. Each job's customer is named after what happened to the job."""
     errors = {"recovered": ["gateway timeout"], "retrying": ["no route"]}
 
-    @app.task(name="sync", retry=2)
+    @app.task(name="sync", retry=2, customer="{customer}")
     def sync(customer: str) -> None:
         if customer == "slow":
             t.advance("10s")
@@ -84,7 +84,7 @@ def test_search_terms_can_be_limited_to_a_single_field(app: App):
     assert found(app, search=f"cause:{cause.key}") == {"old"}
     assert found(app, search="state:dead -error:expired") == {"dead"}
     assert found(app, search="customer:late customer:declined") == {"late"}
-    assert found(app, search="tenant:gold OR tenant:late") == {"new"}
+    assert found(app, search="tenant:gold OR tenant:late") == {"new", "late"}
 
 
 @pytest.mark.usefixtures("history")
@@ -102,7 +102,7 @@ def test_filters_cannot_be_used_to_guess_a_secret(app: App, t: Harness):
 
 @pytest.mark.parametrize(("name", "secret"), [("password", "hunter2"), ("source", "https://ann:hunter2@db.example")])
 def test_tag_filter_cannot_be_used_to_guess_a_secret(app: App, name: str, secret: str):
-    @app.task(name="sync")
+    @app.task(name="sync", customer="{customer}")
     def sync(customer: str) -> None: ...
 
     sync.options(tags={name: secret, "plan": "gold"}).enqueue("acme")

@@ -37,7 +37,7 @@ def test_dead_letter_action_skips_and_reports_a_job_that_was_already_retried(
 
 
 def test_retry_with_a_new_argument_skips_the_jobs_whose_task_does_not_accept_it(app: App, t: Harness):
-    @app.task(name="notify", retry=1)
+    @app.task(name="notify", retry=1, customer="{customer}")
     def notify(customer: str) -> None:
         raise ValueError(customer)
 

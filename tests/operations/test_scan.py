@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from relet import App, Flow, State
 from relet.clock import ManualClock
 from relet.errors import UsageError
-from relet.job.job import NewJob
+from relet.job.job import NewJob, Options
 from relet.operations import bulk, dead, jobs, matching, stored_names
 from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import AnyOperation, Invocation
@@ -61,11 +61,13 @@ def fill(app: App, seed: int) -> None:
     choose = random.Random(seed)
     new: list[NewJob] = []
     for n in range(90):
-        args = f'{{"customer":{choose.choice(SPELLINGS)},"fails":"{choose.choice(["", "", "", "declined"])}"}}'
+        customer = choose.choice(SPELLINGS)
+        options = Options(tags={"tenant": str(json.loads(customer))})
+        args = f'{{"customer":{customer},"fails":"{choose.choice(["", "", "", "declined"])}"}}'
         job_id = choose.randbytes(16) if n % 9 == 0 else app.ids.job()
         task = "rare" if 40 <= n < 60 or n % 20 == 0 else "charge"
         queue = "side" if n % 7 == 0 else "default"
-        new.append(NewJob(job_id, task, queue, args=args, delay_us=10**10 * (n % 11 == 0)))
+        new.append(NewJob(job_id, task, queue, args=args, options=options, delay_us=10**10 * (n % 11 == 0)))
     with app._shared_store.use() as store:
         store.enqueue(new)
     app.jobs.cancel([UUID(bytes=job.id) for job in new[::8]])

@@ -21,8 +21,10 @@ class Mailer:
         self.app = app = shop.app
         shop.stop_worker()
 
-        @app.task(name="send", queue="mail", retry=Retry(2, backoff="fixed", first="1h", jitter=0))
-        def send(customer: str = "", fails: bool = False) -> None:
+        @app.task(
+            name="send", queue="mail", retry=Retry(2, backoff="fixed", first="1h", jitter=0), customer="{customer}"
+        )
+        def send(customer: str = "ann", fails: bool = False) -> None:
             assert not fails
 
         @app.task(name="metered", queue="mail", limits=[Limit("provider", rate="1/h")])

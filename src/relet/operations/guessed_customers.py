@@ -7,6 +7,7 @@ delete the wrong data, and leaving it out could keep a paused customer's work ru
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 
 from msgspec.structs import replace
 
@@ -14,12 +15,11 @@ from relet.errors import UsageError
 from relet.job.state import State
 from relet.operations.matching import JobQuery, build_matcher, required_text, scan_jobs
 from relet.operations.operation import Invocation
-from relet.rules.limits.customer import ARGS, CUSTOMER, CUSTOMER_ARGUMENTS, guessed_customer
+from relet.rules.limits.customer import ARGS, CUSTOMER, CUSTOMER_ARGUMENTS, guessed_customer, hold_names
 from relet.rules.monitoring.search import parse_search
-from relet.runtime.clock import MS
 from relet.store.port.rows import JobRow
 
-_HISTORY_TIME_LIMIT_US = 500 * MS
+_MAX_HISTORY_PAGES = 10
 
 
 def refuse_guess(call: Invocation, query: JobQuery, states: Sequence[State]) -> None:
@@ -31,45 +31,49 @@ def refuse_guess(call: Invocation, query: JobQuery, states: Sequence[State]) -> 
 
 
 def refuse_guess_for_hold(call: Invocation, customer: str) -> None:
-    """Raise UsageError if a pause or a throttle would miss jobs that have the customer's id only in an argument.
-
-    A hold also applies to future jobs. So the recent history of the tasks that declare no customer is searched too.
-    """
-    undeclared = {
-        name
-        for name, task in call.app.tasks.items()
-        if task._spec.fair_by is None and not task._codec.signature.parameters.keys().isdisjoint(CUSTOMER_ARGUMENTS)
-    }
-    holds = call.store.insights.holds()
-    states = [state for state in State if not state.ended or (undeclared and state is State.SUCCEEDED)]
-    for row, name in _lookalikes(call, JobQuery(), customer, states, history_limit_us=_HISTORY_TIME_LIMIT_US):
-        is_held = any(hold.covers(row.args, row.options) for hold in holds)
-        if not is_held and (row.task in undeclared or not row.state.ended):
-            raise _refusal(row.task, name, f"--field {ARGS}{name} (in Python, field='{ARGS}{name}')")
+    """Raise UsageError if a pause or a throttle would miss jobs that have the customer's id only in an argument."""
+    holds = {hold.name for hold in call.store.insights.holds()}
+    queued = _lookalikes(call, JobQuery(), customer, [state for state in State if not state.ended])
+    for task, name in chain(((row.task, name) for row, name in queued), _undeclared_tasks(call)):
+        if holds.isdisjoint((*hold_names(ARGS + name, customer), *hold_names(CUSTOMER, customer))):
+            raise _refusal(task, name, f"--field {ARGS}{name} (in Python, field='{ARGS}{name}')")
 
 
 def _lookalikes(
-    call: Invocation, query: JobQuery, customer: str, states: Sequence[State], history_limit_us: int | None = None
+    call: Invocation, query: JobQuery, customer: str, states: Sequence[State]
 ) -> Iterator[tuple[JobRow, str]]:
     """Yield the jobs without a customer that have this id in an argument, each with the argument's name."""
     matcher = build_matcher(lambda: call.store, replace(query, customer=None))
     wanted = replace(matcher.store_filter, mentions=required_text(JobQuery(customer=customer)))
-    steady = call.app.clock.steady
     for state in (state for state in states if wanted.state in (None, state)):
-        began = steady()
         for page in scan_jobs(call.store, matcher._replace(store_filter=wanted), state):
             for row in page.rows:
                 name, value = guessed_customer(row.args, row.options)
                 task = call.app.tasks.get(row.task)
                 if value == customer and (task is None or task._spec.fair_by is not False):
                     yield row, name
-            if state.ended and history_limit_us is not None and steady() - began > history_limit_us:
-                break
+
+
+def _undeclared_tasks(call: Invocation) -> Iterator[tuple[str, str]]:
+    """Yield the tasks whose future jobs seem to have a customer's id only in an argument, each with that argument.
+
+    A task that declares no customer may still inherit one, or get it from its caller. Its newest job shows whether it does.
+    """
+    tasks = call.app.tasks
+    can_inherit = any(task._spec.fair_by for task in tasks.values())
+    for task in tasks.values():
+        name = next((name for name in CUSTOMER_ARGUMENTS if name in task._codec.signature.parameters), None)
+        if name is None or task._spec.fair_by is not None:
+            continue
+        pages = scan_jobs(call.store, build_matcher(lambda: call.store, JobQuery(task=task.name)), None, limit=1)
+        newest = next((row for page in islice(pages, _MAX_HISTORY_PAGES) for row in page.rows), None)
+        if guessed_customer(newest.args, newest.options)[0] if newest else not can_inherit:
+            yield task.name, name
 
 
 def _refusal(task: str, argument: str, selection: str) -> UsageError:
     return UsageError(
-        f"A job of {task} has this id in its argument {argument}, but has no customer, and Relet does not guess. "
+        f"Jobs of {task} have the argument {argument}, but no customer, and Relet does not guess. "
         f"Nothing was changed. Declare the task with customer='{{{argument}}}', or with customer=False if the argument "
         f"means something else. For the jobs that are already stored, first repeat this action with {selection}."
     )

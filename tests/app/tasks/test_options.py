@@ -333,8 +333,8 @@ def test_computing_the_unique_key_leaves_unrelated_job_options_unchanged(t: Harn
         bytes(16), charge.name, charge._spec, CallSpec(job_options=before), "{}", lambda: {"order_id": 7}, str, 1024
     )
 
-    # The unique key, the tenant and the limits always come from the templates, and this task has only the first.
-    assert asdict(job.options) == asdict(before) | {"unique": "order:7", "fair": None, "gates": ()}
+    # The unique key and the limits always come from the templates, and this task has only the first.
+    assert asdict(job.options) == asdict(before) | {"unique": "order:7", "gates": ()}
 
 
 def _named(name: str, value: str | None) -> dict[str, str]:

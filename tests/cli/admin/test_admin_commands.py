@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from relet.clock import Ids
-from relet.job.job import NewJob
+from relet.job.job import NewJob, Options
 from relet.operations import bulk_actions
 from relet.rules.monitoring.run_stats import COLUMNS, bucket
 from relet.store.port.metrics import PendingStats
@@ -15,7 +15,10 @@ from tests.support.units import SECOND
 
 def flood(shop: SampleStore) -> None:
     shop.store.enqueue(
-        [NewJob(Ids().job(), "t", args=f'{{"customer":"{name}"}}') for name in ("globex", "globex", "acme")]
+        [
+            NewJob(Ids().job(), "t", args=f'{{"customer":"{name}"}}', options=Options(fair=name))
+            for name in ("globex", "globex", "acme")
+        ]
     )
 
 
@@ -42,6 +45,7 @@ def test_cli_can_pause_throttle_and_resume_the_jobs_of_one_customer(cli: Cli, sh
     assert cli("customers", "ls").out.splitlines()[1].split() == ["acme", "1", "0", "0", "paused"]
     assert cli("customers", "throttle", "acme", "--rate", "often").status == 2
     assert "10/min" in cli("customers", "throttle", "acme", "--rate", "10/min").out
+    assert [hold["rate"] for hold in cli("customers", "resume", "acme", "--json").json["holds"]] == ["10/min"]
     assert cli("customers", "resume", "acme", "--json").json["holds"] == []
 
 

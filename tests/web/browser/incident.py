@@ -43,18 +43,18 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
             raise ValueError(f"no exchange rate for order {order}")
         return "paid"
 
-    @app.task(name="shop.send_receipt", queue="mail", retry=1)
+    @app.task(name="shop.send_receipt", queue="mail", retry=1, customer="{customer}")
     def send_receipt(ctx: Context, customer: str, order: int) -> None:
         ctx.log(f"sending receipt {order} to {customer}")
         if order % 7 == 0:
             raise LookupError("the mailbox does not exist")
 
-    @app.task(name="shop.describe", queue="ai")
+    @app.task(name="shop.describe", queue="ai", customer="{customer}")
     def describe(ctx: Context, customer: str, products: int) -> None:
         ctx.cost(f"{products * 0.03:.2f}", model="large")
         ctx.cost(f"{products * 0.01:.2f}", model="small")
 
-    @app.task(name="shop.refund", queue="mail")
+    @app.task(name="shop.refund", queue="mail", customer="{customer}")
     def refund(flow: Flow, customer: str) -> None:
         flow.run(send_receipt.call(customer, 1))
         flow.sleep("1s")

@@ -105,7 +105,7 @@ def test_time_range_shows_its_real_state(new_page: NewPage, served: str, app: Ap
 def test_costs_of_customers_are_complete_or_marked(
     new_page: NewPage, served: str, app: App, monkeypatch: pytest.MonkeyPatch
 ):
-    @app.task(name="spend")
+    @app.task(name="spend", customer="{customer}")
     def spend(ctx: Context, customer: str) -> None:
         for _ in range(3):
             ctx.cost("1")

@@ -105,7 +105,7 @@ def test_undoing_a_customer_pause_keeps_the_rate_limits_of_other_customers(app: 
     app.customers.hold("bob", field="args.to", rate="1/s")
     app.customers.hold("ann", field="tenant", rate="2/s")
     press_undo(open_site, submit_form(open_site, "customers.hold", field="args.to", value="ann", sure="yes").text)
-    assert {(hold.field, hold.value) for hold in app.customers.holds()} == {("args.to", "bob"), ("tenant", "ann")}
+    assert {(hold.field, hold.value) for hold in app.customers.holds()} == {("args.to", "bob"), ("customer", "ann")}
 
 
 @pytest.mark.parametrize(("scope", "has_undo"), [("queues.*", True), ("queues.pause", False)])

@@ -248,7 +248,7 @@ def test_flow_page_shows_step_logs_and_accepts_an_approval_only_once(open_site: 
         ctx.log(f"wrote {text} {SECRET}")
         return text
 
-    @app.task(name="order")
+    @app.task(name="order", customer="{customer}")
     def order(flow: Flow, customer: str) -> None:
         flow.step(note.call("one"), key="1", undo=note)
         flow.run(note.call("two"), key="2")
