@@ -94,6 +94,19 @@ def test_shared_job_inherits_no_customer(app, t, options):
     assert seen == [None]
 
 
+def test_step_must_have_the_customer_of_its_flow(app, t):
+    probe, seen = declare_probe(app, customer="{n}")
+
+    @app.task(customer="7", max_attempts=1)
+    def order(flow: Flow, n: int) -> None:
+        flow.step(probe.call(n))
+
+    _, other = app.enqueue_many([order.call(7), order.call(8)])
+    t.run_until_idle()
+    assert seen == ["7"]
+    assert "its customer is not the flow's" in other.info().error
+
+
 def test_schedule_inherits_no_customer(app, t):
     probe, seen = declare_probe(app)
     run_as_customer(app, t, 7, lambda: app.schedules.upsert("hourly", probe.call(), cron="0 * * * *"))

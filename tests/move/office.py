@@ -69,7 +69,7 @@ class Office:
         declare("spam", retry=1)
         declare("sell")
         declare("load")
-        declare("report")
+        declare("report", fair_by="{customer}")
         declare("ship", queue="depot")
         declare("pack", queue="depot")
         declare("invite", queue="depot", unique="invite:{value}")

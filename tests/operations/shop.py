@@ -23,5 +23,5 @@ def charges(app: App, customer: str, count: int = 1, fails: str = "") -> None:
 
 
 def states(app: App, customer: str) -> list[str]:
-    """Return the states of the customer's jobs, oldest job first."""
-    return [str(job.state) for job in app.jobs.walk(customer=customer)][::-1]
+    """Return the states of the customer's jobs, oldest job first, without the undo jobs of flows."""
+    return [str(job.state) for job in app.jobs.walk(customer=customer) if not job.task.endswith(".undo")][::-1]

@@ -22,11 +22,11 @@ def app() -> App:
 def test_pausing_treats_a_trailing_space_as_part_of_the_customer_name(app: App):
     charges(app, "acme ")
     charges(app, "acme")
-    app.customers.hold("acme ")
-    assert (states(app, "acme "), states(app, "acme")) == (["scheduled"], ["ready"])
+    app.customers.hold("acme ", field="args.customer")
+    assert (states(app, r"acme\x20"), states(app, "acme")) == (["scheduled"], ["ready"])
     app.jobs.cancel(task="charge")
-    app.customers.hold("acme")
-    app.customers.resume("acme ")
+    app.customers.hold("acme", field="args.customer")
+    app.customers.resume("acme ", field="args.customer")
     assert [hold.value for hold in app.customers.holds()] == ["acme"]
 
 
@@ -72,7 +72,7 @@ def test_customer_is_paused_even_if_counting_their_jobs_times_out(
 def test_list_by_tenant_shows_the_costs_of_each_tenant_with_the_highest_first(app: App, t: Harness):
     for tenant in ("acme", "globex", "globex"):
         app.tasks["charge"].options(fair_by=tenant).enqueue("other")
-    charges(app, "no tenant")
+    app.tasks["charge"].options(customer=False).enqueue("no tenant")
     t.run_until_idle()
     listed = [(tenant.value, tenant.costs[0].amount) for tenant in app.customers.list("tenant")]
     assert listed == [("globex", Decimal("0.5")), ("acme", Decimal("0.25"))]

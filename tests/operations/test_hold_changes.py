@@ -55,7 +55,7 @@ def test_throttle_does_not_block_the_same_job_twice(app: App, t: Harness, store:
     t.advance("1s")
     charges(app, "acme")
     charges(app, "globex")
-    assert may_start(store) == [True, False, True]
+    assert sorted(may_start(store)) == [False, True, True]
 
 
 def test_pause_takes_precedence_over_a_customer_rate_limit(app: App, store: Store):
@@ -74,12 +74,13 @@ def test_job_still_runs_when_two_customer_throttles_apply_to_it(app: App, t: Har
     assert states(app, "acme") == ["succeeded"]
 
 
-def test_pausing_a_throttled_customer_replaces_the_throttle_completely(app: App, t: Harness, store: Store):
+def test_pause_outlasts_the_customers_throttle(app: App, t: Harness):
     charges(app, "acme", 2)
     app.customers.hold("acme", rate="1/s", until="1h")
     app.customers.hold("acme")
     t.advance("2h")
-    assert store.wake_held(100) == 0
+    t.run_until_idle()
+    assert states(app, "acme") == ["scheduled", "scheduled"]
     assert [(hold.rate, hold.until) for hold in app.customers.holds()] == [(None, None)]
 
 

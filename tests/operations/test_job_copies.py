@@ -233,7 +233,7 @@ def test_undoing_a_bulk_resolve_keeps_a_later_resolution(app: App, t: Harness):
 def test_restored_job_runs_if_its_customer_is_no_longer_paused(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch):
     """The pause ends after the bulk action selects the job and before it cancels the job."""
 
-    @app.task(name="send")
+    @app.task(name="send", customer="{customer}")
     def send(customer: str) -> None: ...
 
     send.enqueue("ann")

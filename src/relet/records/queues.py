@@ -132,14 +132,14 @@ class ShareInfo(Record, frozen=True):
     """The weight of one tenant, such as a customer or team, in a queue.
 
     The higher a tenant's weight, the more of its jobs start compared with those of other tenants. The task option
-    `fair_by="{customer_id}"`, for example, makes each customer id a tenant.
+    `customer="{customer_id}"`, for example, makes each customer id a tenant.
 
     A queue lists each tenant that has jobs in it, or had some recently. It also lists each tenant whose weight you have
     set, even without jobs.
     """
 
     tenant: RedactedText
-    """The tenant's name, from the jobs' `fair_by` option. It is "" for jobs without a tenant."""
+    """The tenant's name, from the jobs' option `customer`. It is "" for jobs without a tenant."""
     weight: int
     """The size of the tenant's share. A tenant of weight 3 starts three jobs for each job of a tenant of weight 1."""
     ready: int

@@ -5,7 +5,7 @@ from relet.app.tasks.routine import RoutineOptions
 from relet.work.flows.prepare import STEP_OPTIONS
 
 NEEDS_A_JOB = {
-    *("queue", "needs", "limits", "fair_by", "breaker"),
+    *("queue", "needs", "limits", "breaker"),
     *("unique", "on_conflict", "debounce_us", "max_wait_us", "rerun", "order", "order_on_dead"),
     *("delay_us", "run_at", "after", "on_dep_failure", "tx", "idempotency_key"),
     *("executor", "memory_bytes", "cpu_us", "at_most_once"),
@@ -14,8 +14,10 @@ NEEDS_A_JOB = {
 """The fields whose promise `flow.step` cannot keep, because it calls the function directly."""
 
 NOT_FOR_ROUTINES = {
+    "customer",
+    "fair_by",
     *("unique", "on_conflict", "debounce", "max_wait", "rerun", "order", "order_on_dead"),
-    *("fair_by", "searchable", "expires"),
+    *("searchable", "expires"),
 }
 
 

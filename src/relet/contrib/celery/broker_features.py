@@ -24,7 +24,7 @@ Options = Mapping[str, Any]
 _DELAY_OPTIONS = ("delay_seconds", "DelaySeconds")
 _REFUSED_OPTIONS = {
     "MessageDeduplicationId": "enqueue a native task with idempotency_key=",
-    "MessageGroupId": "use a native task with order=, or with fair_by= in place of a fair queue",
+    "MessageGroupId": "use a native task with order=, or with customer= in place of a fair queue",
 }
 BROKER_OPTIONS = frozenset(("expiration", *_DELAY_OPTIONS, *_REFUSED_OPTIONS))
 """The options of a call that Celery only passes on to a broker."""

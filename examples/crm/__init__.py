@@ -1,0 +1,1 @@
+"""A CRM sync that serves 300 customers. Run it with `make crm`."""
