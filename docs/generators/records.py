@@ -69,6 +69,7 @@ COMMAND_OUTPUTS = (
     ("relet bulk start, show, stop, undo", "BulkAction"),
     ("relet customers ls", '{"customers": [CustomerInfo], "total": int, "capped": [str]}'),
     ("relet customers holds, pause, throttle, resume", '{"holds": [HoldInfo]}'),
+    ("relet customers erase", "Erasure"),
     ("relet tasks", '{"tasks": [TaskStats]}'),
     ("relet views ls, save, rm", '{"views": [SavedView]}'),
     ("relet dead ls", '{"dead": [Dead], "total": int, "next": id | null}'),

@@ -176,6 +176,13 @@ OPERATING = (
         lambda app: app.customers.hold("acme").value,
     ),
     OperationCase(
+        "customers.erase",
+        lambda app, _: app.customers.erase("acme"),
+        "customers erase acme --yes",
+        ("POST", "/customers/erase", {"value": "acme"}),
+        lambda app: app.enqueue_by_name("send", {}, tags={"tenant": "acme"}) and "",
+    ),
+    OperationCase(
         "views.save",
         lambda app, _: app.views.save("mine", "state:dead"),
         "views save mine state:dead",

@@ -32,6 +32,12 @@ SMALL_INDEXES = {
 STATES = "waiting scheduled ready dead"
 DELIBERATE_SCANS = {
     "It runs once, when a webhook is created.": {"webhook_orphan_deliveries": "delivery"},
+    "It runs when a customer is erased, which is too rare for an index.": {
+        "erase_budget_use": "budget_use",
+        "erase_shares": "share",
+        "erase_spend": "spend",
+        "erase_weights": "weight",
+    },
     "A bulk cancel asks once whether it has to search for flows. The scan stops at the first undo job.": {
         "undo_any_waiting": "waiting",
     },

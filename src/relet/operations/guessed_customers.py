@@ -12,6 +12,7 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from relet.errors import UsageError
+from relet.job.job import encode_options
 from relet.job.state import State
 from relet.operations.matching import JobQuery, build_matcher, required_text, scan_jobs
 from relet.operations.operation import Invocation
@@ -36,7 +37,26 @@ def refuse_guess_for_hold(call: Invocation, customer: str) -> None:
     queued = _lookalikes(call, JobQuery(), customer, [state for state in State if not state.ended])
     for task, name in chain(((row.task, name) for row, name in queued), _undeclared_tasks(call)):
         if holds.isdisjoint((*hold_names(ARGS + name, customer), *hold_names(CUSTOMER, customer))):
-            raise _refusal(task, name, f"--field {ARGS}{name} (in Python, field='{ARGS}{name}')")
+            raise _refusal(task, name, _by_field(name))
+
+
+def refuse_guess_for_erasure(call: Invocation, customer: str) -> None:
+    """Raise UsageError if an erasure would miss a schedule or a job that has the customer's id only in an argument."""
+    for schedule in (row.definition for row in call.store.insights.schedules("schedule")):
+        if name := _lookalike_argument(call, schedule.task, schedule.args, encode_options(schedule.options), customer):
+            raise _refusal(f"{schedule.task}, which the schedule {schedule.name} creates,", name, _by_field(name))
+    for row, name in _lookalikes(call, JobQuery(), customer, list(State)):
+        raise _refusal(row.task, name, _by_field(name))
+
+
+def _by_field(argument: str) -> str:
+    return f"--field {ARGS}{argument} (in Python, field='{ARGS}{argument}')"
+
+
+def _lookalike_argument(call: Invocation, task_name: str, args: str, options: str | None, customer: str) -> str:
+    name, value = guessed_customer(args, options)
+    task = call.app.tasks.get(task_name) if value == customer else None
+    return name if value == customer and (task is None or task._spec.fair_by is not False) else ""
 
 
 def _lookalikes(
@@ -48,9 +68,7 @@ def _lookalikes(
     for state in (state for state in states if wanted.state in (None, state)):
         for page in scan_jobs(call.store, matcher._replace(store_filter=wanted), state):
             for row in page.rows:
-                name, value = guessed_customer(row.args, row.options)
-                task = call.app.tasks.get(row.task)
-                if value == customer and (task is None or task._spec.fair_by is not False):
+                if name := _lookalike_argument(call, row.task, row.args, row.options, customer):
                     yield row, name
 
 

@@ -22,6 +22,7 @@ _MODULE_NAMES = (
     "reorder",
     "bulk_actions",
     "customers",
+    "erasure",
     "task_stats",
     "views",
     "why",

@@ -80,6 +80,9 @@ _WORDINGS: Mapping[Effect, _Wording] = {
         "This skips {} that another transaction has locked. Purge again when it has ended.", is_omission=True
     ),
     Effect.UNDO_LOSES_PLACE: _Wording("An undo puts {} behind all other jobs with the same order key."),
+    Effect.COPY_LEFT: _Wording(
+        "This leaves the outcome of {} in unfinished flows, which may still read it.", "child job", is_omission=True
+    ),
 }
 
 _COUNTED_FIELDS = {

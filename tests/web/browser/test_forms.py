@@ -262,6 +262,7 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
         "customers:customers.hold customers:customers.resume customers:customers.hold#2 customers:customers.resume",
     ),
     ("/customers", "customers:customers.hold#3 customers:customers.resume"),
+    ("/customers", "customers:customers.erase"),
     (on_hold, "problems:form"),
     (forgotten_queue, "silence:alerts.silence problems:alerts.unsilence"),
     ("/jobs?q=queue:email", "jobs:views.save jobs:views.delete jobs:jobs.enqueue"),

@@ -42,6 +42,7 @@ class Effect(Enum):
     INTERRUPTED_SKIPPED = auto()
     LOCKED_SKIPPED = auto()
     UNDO_LOSES_PLACE = auto()
+    COPY_LEFT = auto()
 
 
 class Ledger:

@@ -108,7 +108,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
     def delete_job(self, job_id: bytes, *, for_good: bool = False) -> State | None:
         """Delete a succeeded or cancelled job with its history. A job in any other state is left unchanged.
 
-        `for_good` also erases its Celery result and its corrected arguments in the audit log.
+        `for_good` also erases what other tables hold about it. See `erase_traces`.
 
         Returns the state that the job was in, or None if it does not exist.
         """

@@ -4,22 +4,23 @@ What "needs" means is defined once, by the SQL macro `needed_by` in `sql/deletio
 jobs and batches uses that macro directly. All other deletions must call `refuse_if_needed` or `unneeded`.
 
 When a user deletes a job for good, `erase_traces` also erases what other tables hold about it. That is its result in
-Relet's Celery backend, and its corrected arguments in the audit log. Retention and bulk actions leave both, because a
-result has its own lifetime, and a bulk action can be undone.
+Relet's Celery backend and in a finished parent flow, and its corrected arguments in the audit log. Retention and bulk
+actions leave these, because a result has its own lifetime, and a bulk action can be undone.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from relet.errors import Refused
 from relet.formats.envelope import PREFIX
 from relet.formats.ids import id_text
-from relet.job.job import options_of
+from relet.job.job import Options, options_of
 from relet.job.state import State
 from relet.store.db.db_connection import SqlScript, SqlStep, Tx
+from relet.store.db.ledger import Effect, note
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete
 from relet.store.port.adapters import celery_chord_key, celery_run_key, counter_key, related_key
@@ -110,13 +111,34 @@ def link_correction(job_id: bytes, audit_id: bytes, keep_us: int) -> SqlScript[N
 
 def erase_traces(tx: Tx, job_ids: Sequence[bytes]) -> None:
     """Erase the results and corrected arguments of these jobs. Call it just before their own rows are deleted."""
-    _erase_celery_results(tx, job_ids)
+    jobs = {job_id: options_of(text) for job_id, text in tx.each("job_options", _by_id(job_ids))}
+    _erase_copies_in_flows(tx, jobs)
+    _erase_celery_results(tx, jobs)
     _erase_corrections(tx, job_ids)
 
 
-def _erase_celery_results(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    deleted = set(job_ids)
-    jobs = {job_id: options_of(text) for job_id, text in tx.each("job_options", _by_id(job_ids))}
+def _erase_copies_in_flows(tx: Tx, jobs: Mapping[bytes, Options]) -> None:
+    flow_ids = {bytes.fromhex(options.flow) for options in jobs.values() if options.flow} - jobs.keys()
+    for flow_id in sorted(flow_ids):
+        note(Effect.COPY_LEFT, jobs.keys() & unfinished_copies(tx, [flow_id]))
+        # The flow's undo job has its own record of each child that it has waited for.
+        for owner_id in (job_id for row in tx.all("flow_is_over", job_id=flow_id) for job_id in row if job_id):
+            copies = [
+                {"job_id": owner_id, "round": round_, "name": name, "key": key}
+                for child_id, round_, name, key in tx.all("step_copies", job_id=owner_id)
+                if child_id in jobs
+            ]
+            tx.many("step_blank", copies)
+
+
+def unfinished_copies(tx: Tx, flow_ids: Iterable[bytes]) -> dict[bytes, bytes]:
+    """Return the flow for each child job whose outcome one of these flows, or its undo, may still read."""
+    unfinished = [flow_id for flow_id in flow_ids if not tx.all("flow_is_over", job_id=flow_id)]
+    return {child_id: flow_id for flow_id in unfinished for child_id, *_ in tx.all("step_copies", job_id=flow_id)}
+
+
+def _erase_celery_results(tx: Tx, jobs: Mapping[bytes, Options]) -> None:
+    deleted = set(jobs)
     groups = {group for options in jobs.values() for group in options.related_ids}
     found = _existing_keys(tx, [celery_chord_key(group, "ended") for group in groups])
     chords = {group for group in groups if celery_chord_key(group, "ended") in found}
@@ -159,7 +181,7 @@ def _erase_corrections(tx: Tx, job_ids: Sequence[bytes]) -> None:
         return
     entries = tx.each("audit_request", [{"id": audit_id} for audit_id in audit_ids])
     erased = [
-        {"id": audit_id, "asked": _without_arguments(asked), "outcome": _without_error(outcome)}
+        {"id": audit_id, "asked": _without_arguments(asked), "outcome": without_error(outcome)}
         for audit_id, asked, outcome in entries
         if _without_arguments(asked) != asked
     ]
@@ -182,7 +204,7 @@ def _without_arguments(asked: str) -> str:
     return json.dumps(request | erased, ensure_ascii=False, separators=(",", ":"))
 
 
-def _without_error(outcome: str | None) -> str | None:
+def without_error(outcome: str | None) -> str | None:
     """Drop the error of a request that was refused or has failed, because it may quote an argument."""
     if outcome is None or outcome == "done":
         return outcome

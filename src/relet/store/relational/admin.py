@@ -15,6 +15,7 @@ from relet.runtime.clock import DAY, FAR_FUTURE
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.jobs.bulk import BulkMethods, BulkReading, UndoMethods, prune_bulk_actions
+from relet.store.jobs.erasure import ErasureMethods, ErasureReading
 from relet.store.jobs.holds import HoldMethods, HoldReading
 from relet.store.jobs.listing import read_job
 from relet.store.jobs.muting import MAX_DEAD_EXAMINED
@@ -133,7 +134,7 @@ class CauseReading(StoreMethods):
 KEEP_CAUSES_US = 90 * DAY
 
 
-class AdminMethods(BulkMethods, UndoMethods, HoldMethods, CauseMethods):
+class AdminMethods(BulkMethods, UndoMethods, HoldMethods, ErasureMethods, CauseMethods):
     """Store methods that change bulk actions, customer holds, failure causes, saved searches and releases."""
 
     def save_view(self, name: str, query: str, by: str) -> None:
@@ -165,7 +166,7 @@ class AdminMethods(BulkMethods, UndoMethods, HoldMethods, CauseMethods):
         return self._write_independent("prune operating", pieces, 1)["old bulk actions"] > 0
 
 
-class AdminReading(BulkReading, HoldReading, CauseReading):
+class AdminReading(BulkReading, HoldReading, ErasureReading, CauseReading):
     """Read-only queries for bulk actions, customer pauses and throttles, failure groups, saved searches and releases."""
 
     def views(self) -> list[tuple[str, str, str]]:

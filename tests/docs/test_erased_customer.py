@@ -1,7 +1,4 @@
-"""Follow the recipe for erasing a customer, search every table for that customer, and compare with the manual's list."""
-
-from collections.abc import Callable
-from typing import Any
+"""Erase a customer, search every table for that customer, and compare with the manual's list."""
 
 import pytest
 from starlette.testclient import TestClient
@@ -10,37 +7,27 @@ from relet import App, Context, Flow, Limit
 from relet.runtime.events import silent
 from relet.testing import Harness
 from relet.work.webhooks.delivery import Deliveries
-from tests.docs.pages import ROOT, blocks_of
+from tests.docs.pages import ROOT
 from tests.store.beds import Bed, SqliteBed
 from tests.work.flows.conftest import BedHarness, bed, flows_postgres
 
 __all__ = ["bed", "flows_postgres"]
 
-PAGE = ROOT / "docs/how-to/recipes.md"
 RETENTION = ROOT / "docs/reference/retention.md"
 CUSTOMER = "zaunkoenig"
 """The customer's id, which is also part of each of their texts."""
 EMAIL = f"{CUSTOMER}@example.com"
 
 REMAINS = {
-    "job": "Jobs that do not name the customer",
+    "job": "Jobs without a customer",
     "event": "Events that were sent to flows",
     "delivery": "Webhook deliveries",
-    "bulk_action": "bulk actions",
     "batch": "labels of batches",
-    "firing": "history of a deleted schedule",
     "audit": "Other requests in the audit log",
     "once": "`Idempotency-Key`",
-    "spend": "Costs by tenant",
-    "budget_use": "use of a budget",
-    "gate": "key of a limit",
-    "tally": "key of a limit",
-    "share": "tenant's place",
     "breaker": "circuit breaker's last error",
     "muted": "muted error",
     "cause": "note on an error",
-    "hold": "pause or throttle",
-    "weight": "tenant's weight",
     "saved_view": "saved search",
 }
 """For each table that may keep the customer's data, the words with which the reference lists it."""
@@ -67,7 +54,7 @@ def run_jobs_of_every_kind(app: App, t: Harness) -> None:
     @app.task(name="greet")
     def greet(email: str) -> None: ...
 
-    @app.task(name="onboard", order="{customer_id}")
+    @app.task(name="onboard", order="{customer_id}", fair_by="{customer_id}")
     def onboard(flow: Flow, customer_id: str) -> str:
         email = flow.wait_for(f"signed:{customer_id}", str)
         flow.publish("email", email)
@@ -112,13 +99,6 @@ def act_as_operator(app: App, t: Harness) -> None:
     app.views.save("complaint", f"customer:{CUSTOMER}")
 
 
-def recipe(app: App) -> Callable[[str], bool]:
-    (block,) = (block for block in blocks_of(PAGE) if "def erase_customer" in block.text)
-    names: dict[str, Any] = {"app": app}
-    exec(block.text, names)
-    return names["erase_customer"]
-
-
 def tables_with_customer(bed: Bed) -> set[str]:
     tables = bed.rows(
         "select substr(name, 7) from sqlite_master where type = 'table' and substr(name, 1, 6) = 'relet_'"
@@ -130,17 +110,15 @@ def tables_with_customer(bed: Bed) -> set[str]:
 
 
 @pytest.mark.slow
-def test_erased_customer_remains_only_where_the_recipe_says(bed: Bed) -> None:
+def test_erased_customer_remains_only_where_the_manual_says(bed: Bed) -> None:
     with App(bed.url) as app, BedHarness(app, bed) as t:
         run_jobs_of_every_kind(app, t)
         act_as_operator(app, t)
         assert tables_with_customer(bed) >= {"attempt", "dead", "finished", "log_line", "order_line", "step", "usage"}
-        for schedule in app.schedules.list():
-            app.schedules[schedule.name].delete()
-        erase_customer = recipe(app)
-        erase_customer(CUSTOMER)
+        app.schedules["daily"].delete()
+        app.customers.erase(CUSTOMER)
         t.run_until_idle()
-        assert erase_customer(CUSTOMER)
+        assert app.customers.erase(CUSTOMER).done
         assert tables_with_customer(bed) == REMAINS.keys()
     listed = RETENTION.read_text("utf-8").partition("| What remains |")[2].partition("\n\n")[0]
     assert [words for words in REMAINS.values() if words not in listed] == []
