@@ -62,6 +62,7 @@ BY_TYPE: dict[str, list[Case]] = {
     "OrderOnDead": words("continue"),
     "Overlap": words("queue"),
     "State": words("dead"),
+    "CustomerId": [*words("{n}"), Case(7, "7"), Case(7.0), Case(True)],
     "IdempotencyKey": [Case(7), Case(7.0), Case("order:{n}", refused=True)],
     "Literal[False]": [Case(False), Case(0)],
     "Mapping[str, Scalar]": [Case({member("gpu"): member("a100")}, {"gpu": "a100"}), Case(["gpu"]), Case({})],
@@ -74,7 +75,7 @@ BY_TYPE: dict[str, list[Case]] = {
 }
 """A new type needs an entry. None is tried for every option."""
 
-KEYS = ("unique", "order", "fair_by", "per")
+KEYS = ("unique", "order", "customer", "fair_by", "per")
 TEXTS = {
     **dict.fromkeys((*KEYS, "units"), "{n}"),
     "cron": "0 * * * *",

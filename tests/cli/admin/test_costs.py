@@ -38,7 +38,7 @@ def test_costs_are_grouped_and_filtered_by_task_model_and_time(cli: Cli, shop: S
 
 def test_costs_command_rejects_an_unknown_field_to_group_by(cli: Cli, shop: SampleStore) -> None:
     wrong = cli("costs", "--by", "colour")
-    assert (wrong.status, "task, queue, model, tenant, kind, day, hour" in wrong.err) == (2, True)
+    assert (wrong.status, "task, queue, model, customer, tenant, kind, day, hour" in wrong.err) == (2, True)
 
 
 @pytest.mark.slow

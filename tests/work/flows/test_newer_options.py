@@ -131,6 +131,7 @@ def test_only_new_jobs_get_their_options_by_encoding():
 
     assert found == {
         "job/job.py",
+        "operations/guessed_customers.py",  # It stores nothing.
         "store/jobs/insert_params.py",
         "store/sqlite/enqueue.py",
         "work/flows/journal.py",  # The options of a new undo job.
