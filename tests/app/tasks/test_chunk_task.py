@@ -7,7 +7,7 @@ from datetime import date
 import numpy as np
 import pytest
 
-from relet import App, Context, Flow, Reject, Retry, RetryLater, Snooze, State, chain, current
+from relet import App, Context, Flow, Limit, Reject, Retry, RetryLater, Snooze, State, chain, current
 from relet.errors import DefinitionError, PayloadError, UsageError
 from relet.job.chunk import ChunkSpec, chunk_key
 from relet.job.job import Options
@@ -54,6 +54,32 @@ def raising(error, number):
 
 def states(jobs):
     return [(job.info().state, job.info().attempts) for job in jobs]
+
+
+def test_limit_that_would_shrink_chunks_is_refused(app):
+    def send(numbers: list[int]) -> None: ...
+
+    with pytest.raises(DefinitionError, match='counts="calls"'):
+        app.chunk_task(size=3, limits=[Limit("api", concurrency=2)])(send)
+    with pytest.raises(UsageError, match="counts"):
+        Limit("api", concurrency=2, counts="items")
+    with pytest.raises(UsageError, match="second Limit"):
+        Limit("api", rate="5/s", units=2, counts="calls")
+    app.chunk_task(size=3, limits=[Limit("api", concurrency=3)])(send)
+
+
+def test_harness_fills_each_call_that_a_limit_of_calls_allows(app):
+    calls = []
+
+    @app.chunk_task(size=3, limits=[Limit("api", concurrency=1, rate="2/day", counts="calls")])
+    def send(numbers: list[int]) -> None:
+        calls.append(numbers)
+
+    with relet_test(app) as t:
+        app.enqueue_many(send.call(n) for n in range(9))
+        t.run_until_idle()
+
+    assert calls == [[0, 1, 2], [3, 4, 5]]
 
 
 def test_each_item_gets_its_own_typed_result(app, t):

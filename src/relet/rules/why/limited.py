@@ -11,6 +11,7 @@ import msgspec
 
 from relet.formats.duration import format_us
 from relet.formats.textsafe import one_line
+from relet.job.chunk import GROUP_PREFIX
 from relet.job.stored_texts import AUTOMATIC
 from relet.rules.limits.breaker import BreakerFacts, BreakerRule, BreakerState
 from relet.rules.limits.customer import HOLD
@@ -175,7 +176,7 @@ def explain_breakers(breakers: Iterable[TrippedBreaker], now: int) -> Iterator[s
 def explain_postponement(name: str, not_closed: Iterable[TrippedBreaker]) -> Iterator[str]:
     """Yield a sentence that tells the user why a job was postponed.
 
-    `name` is the customer pause, customer throttle or circuit breaker that postponed the job, or empty if none did.
+    `name` is the customer pause or throttle, circuit breaker or chunk that postponed the job, or empty if none did.
     Breakers that are still open or half-open (`not_closed`) are left to `explain_breakers`.
     """
     if name.startswith(HOLD):
@@ -183,6 +184,8 @@ def explain_postponement(name: str, not_closed: Iterable[TrippedBreaker]) -> Ite
             "Its customer is paused or throttled: it runs when the customer is resumed, or the rate admits it. "
             "See the affected customers: relet customers holds"
         )
+    elif name.startswith(GROUP_PREFIX):
+        yield "It starts sooner if its chunk fills up, or if the wait of an earlier item ends."
     elif name and name not in [breaker.name for breaker in not_closed]:
         yield (
             f"Breaker {one_line(name)}, which postponed it, is closed: a live worker makes it due within a second. "
