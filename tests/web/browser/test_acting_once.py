@@ -10,6 +10,7 @@ import pytest
 
 from relet import App
 from tests.app.work import work_off
+from tests.support.waiting import until
 from tests.web.browser.conftest import DISABLE_LIVE_UPDATES
 from tests.web.browser.shop import *  # noqa: F403  the `app` and `served` fixtures
 from tests.web.browser.shop import open_live
@@ -118,12 +119,24 @@ def test_note_that_is_being_typed_does_not_overwrite_a_newer_one_unasked(new_pag
     assert "theirs" in page.inner_text(".confirm")
 
 
-def test_throttle_asks_before_it_ends_a_pause(new_page: NewPage, served: str, app: App):
-    app.customers.hold("acme", reason="import loop")
+def test_throttle_of_a_paused_customer_is_shown_and_ends_separately(new_page: NewPage, served: str, app: App):
+    app.customers.pause("acme", reason="import loop")
     page = open_live(new_page(), f"{served}/customers")
     page.fill("tr[data-k=acme] [name=rate]", "5/min")
     page.keyboard.press("Enter")
-    assert "import loop" in page.inner_text(".confirm")
+    page.wait_for_selector("tr[data-k=acme] .badge:has-text('5/min')")
+    assert "import loop" in page.inner_text("tr[data-k=acme]")
+    page.click("text=End throttle")
+    until(lambda: [hold.reason for hold in app.customers.holds()] == ["import loop"])
+
+
+def test_stale_resume_form_says_who_paused_the_customer_meanwhile(new_page: NewPage, served: str, app: App):
+    app.customers.pause("acme", reason="import loop")
+    page = open_stale(new_page, f"{served}/customers")
+    app.customers.pause("acme", reason="fraud", by="bob")
+    page.click("[aria-label='Resume acme']")
+    assert "Meanwhile, bob" in page.inner_text("main")
+    assert [hold.reason for hold in app.customers.holds()] == ["fraud"]
 
 
 def test_adding_a_webhook_does_not_replace_one(new_page: NewPage, served: str, app: App):

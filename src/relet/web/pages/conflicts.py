@@ -13,7 +13,8 @@ from typing import Any
 from relet.formats.field_errors import field_error
 from relet.formats.moment import time_text
 from relet.formats.redact import redact
-from relet.operations.operation import AnyOperation, Input
+from relet.operations.operation import AnyOperation, Input, Invocation
+from relet.operations.perform import audit_subject
 from relet.records.admin import HoldInfo
 from relet.records.formatting import parse_past_time
 from relet.records.record import decode_object
@@ -22,13 +23,13 @@ from relet.store.port.store import Store
 from relet.web.filters import absolute
 
 
-def change_since(store: Store, operation: AnyOperation, params: Input, seen_at: str, zone: tzinfo) -> str:
+def change_since(call: Invocation, operation: AnyOperation, params: Input, seen_at: str, zone: tzinfo) -> str:
     """Return a warning that names the latest change to the action's target after `seen_at`, or "" if there is none."""
-    subject = operation.subject(params)
-    since = parse_past_time(seen_at, store.now(), name="seen_at")
+    subject = audit_subject(call, operation, params)
+    since = parse_past_time(seen_at, call.store.now(), name="seen_at")
     if not subject or not since:
         return ""
-    for entry in store.audits(subject=subject):
+    for entry in call.store.audits(subject=subject):
         noun, _, verb = entry.act.partition(".")
         if entry.at > since and noun == operation.noun and entry.outcome == "done" and entry.done != 0:
             asked = decode_object(entry.asked)
