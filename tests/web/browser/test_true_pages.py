@@ -119,9 +119,11 @@ def test_costs_of_customers_are_complete_or_marked(
     page.goto(f"{served}/customers")
     assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$6.00", "$3.00"]
     monkeypatch.setattr("relet.operations.customers.COUNT_TIME_LIMIT_US", -1)
-    assert "lower bounds" in text_of(page, f"{served}/customers")
+    page.reload()
+    assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$6.00", "$3.00"]
+    assert "lower bounds" in text_of(page, f"{served}/customers?field=args.customer")
     assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$2.00+"]
-    header, row = page.request.get(f"{served}/export/customers.csv").text().splitlines()
+    header, row = page.request.get(f"{served}/export/customers.csv?field=args.customer").text().splitlines()
     assert header.endswith('"is_partial"')
     assert row.endswith('"true"')
 
@@ -168,7 +170,7 @@ def test_times_are_in_the_chosen_zone_and_a_waiting_flow_has_no_snooze(new_page:
     assert "in 30d" not in text_of(page, f"{served}/jobs/{job.id}")
     schedule_text = text_of(page, f"{served}/schedules/morning")
     assert "06:00:00 NZ" in schedule_text
-    for text in (flow_text, schedule_text):
+    for text in (flow_text, text_of(page, f"{served}/flows"), schedule_text):
         assert " JST" in text
         assert not re.search(r"\d UTC", text)
 
