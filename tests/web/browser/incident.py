@@ -35,6 +35,7 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
     @app.task(
         name="shop.charge",
         queue="payments",
+        customer="{customer}",
         retry=Retry(2, backoff=("2s",)),
         limits=[Limit("psp", concurrency=20, per="{customer}")],
     )
@@ -60,7 +61,7 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
         flow.sleep("1s")
         flow.run(send_receipt.call(customer, 2), key="again")
 
-    @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
+    @app.task(name="shop.import_products", queue="imports", customer="{tenant}")
     def import_products(ctx: Context, tenant: str, page: int) -> None:
         ctx.progress(30 + 20 * page % 60)
         let_go.wait()
