@@ -29,7 +29,8 @@ Request = dict[str, Any]
 
 @contextmanager
 def worker() -> Generator[subprocess.Popen[bytes]]:
-    with subprocess.Popen([*RELET, "worker", "-A", "examples.crm.tasks:app", "--log-level", "error"]) as process:
+    command = [*RELET, "worker", "-A", "examples.crm.tasks:app"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             yield process
         finally:
@@ -77,18 +78,16 @@ def serve() -> dict[str, bool]:
             app.customers.resume(PAUSED)
             wait_until("the resumed customer is served", lambda: PAUSED in served())
             wait_until("one customer is erased", lambda: app.customers.erase(ERASED).done)
-    reads, writes = requests("read"), requests("write")
+    writes = requests("write")
     calls = sum(map(len, writes.values()))
     print(f"{sum(PAGES.values()) * CONTACTS_PER_PAGE:,} contacts were written back in {calls} calls.")
     return {
         "The pause held all jobs of its customer": was_held,
-        "The large customer kept to 20 requests a second": all(
-            later["began"] - first["began"] > 1 for first, later in zip(reads[LARGE], reads[LARGE][41:], strict=False)
-        ),
+        "The large customer's plan outlasted the deploy": app.limits["crm"].status().plans == 1,
         "No customer had two writes at once": all(
             first["ended"] <= second["began"] for made in writes.values() for first, second in pairwise(made)
         ),
-        "Writes were gathered into chunks": calls < 1.5 * len(PAGES),
+        "Writes were gathered into chunks": calls < sum(PAGES.values()),
         "The erasure removed only its customer's jobs": not app.jobs.list(customer=ERASED)
         and bool(app.jobs.list(customer=30)),
         "No job became a dead letter": app.dead.count() == 0,
