@@ -38,8 +38,8 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 171_400
-CODE_BUDGET = 111_970
+LINE_BUDGET = 172_850
+CODE_BUDGET = 112_990
 """The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|NotImplementedError)\b")

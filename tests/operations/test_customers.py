@@ -10,7 +10,7 @@ import pytest
 from relet import App
 from relet.clock import ManualClock
 from relet.errors import NotFound, UsageError
-from relet.job.job import After, Options
+from relet.job.job import After
 from relet.maintain.admin import TrackCauses
 from relet.operations import bulk_actions, customers
 from relet.rules.limits.customer import field_values
@@ -18,6 +18,7 @@ from relet.testing import Harness
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.store.helpers import put_new
+from tests.support.customers import options_for_customer
 from tests.support.units import HOUR, SECOND
 from tests.support.waiting import until
 
@@ -163,5 +164,5 @@ def test_customer_with_many_waiting_jobs_does_not_hide_others_from_the_customer_
         parent = put_new(store)
         blocked = {"delay_us": HOUR} if state == "scheduled" else {"after": (After(parent),)}
         for name in ("acme", "flood", "acme", "flood", "flood"):
-            put_new(store, options=Options(tags={"tenant": name}), **blocked)
+            put_new(store, options=options_for_customer(name), **blocked)
     assert {customer.value: customer.waiting for customer in app.customers.list()} == {"acme": 2, "flood": 2}

@@ -8,12 +8,13 @@ import pytest
 
 from relet import App, Flow
 from relet.formats.moment import from_at
-from relet.job.job import NewJob, Options
+from relet.job.job import NewJob
 from relet.operations import batches, dead, flows, jobs, lines, matching, webhooks
 from relet.operations.operation import AnyOperation
 from relet.operations.python import run_operation
 from relet.testing import Harness
 from tests.operations.shop import charges, make_shop
+from tests.support.customers import options_for_customer
 from tests.support.units import HOUR
 
 pytestmark = pytest.mark.usefixtures("t")
@@ -128,7 +129,7 @@ def fail_in_another_order_than_enqueued(app: App, t: Harness, *, chosen_ids: boo
         job_id = UUID(str(n) * 32, version=4).bytes if chosen_ids else app.ids.job()
         args = json.dumps({"customer": "acme", "n": n, "fails": "down"})
         t._store.enqueue(
-            [NewJob(job_id, "charge", args=args, options=Options(fair="acme"), delay_us=(3 - n % 3) * HOUR)]
+            [NewJob(job_id, "charge", args=args, options=options_for_customer("acme"), delay_us=(3 - n % 3) * HOUR)]
         )
     t.run_until_idle(skip_ahead=True)
     return [6, 3, 0, 7, 4, 1, 8, 5, 2]

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from relet import App, Flow, State
 from relet.clock import ManualClock
 from relet.errors import UsageError
-from relet.job.job import NewJob, Options
+from relet.job.job import NewJob
 from relet.operations import bulk, dead, jobs, matching, stored_names
 from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import AnyOperation, Invocation
@@ -24,6 +24,7 @@ from relet.testing.manual_worker import ManualWorker
 from relet.web.visitor import Role, Visitor
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop
+from tests.support.customers import options_for_customer
 
 WINDOW = 6
 SPELLINGS = ('"acme"', '"\\u0061cme"', '"a/b"', '"a\\/b"', '"acme-2"', '"other"', '"other"', "7", '"say \\"acme\\""')
@@ -62,7 +63,7 @@ def fill(app: App, seed: int) -> None:
     new: list[NewJob] = []
     for n in range(90):
         customer = choose.choice(SPELLINGS)
-        options = Options(tags={"tenant": str(json.loads(customer))})
+        options = options_for_customer(str(json.loads(customer)))
         args = f'{{"customer":{customer},"fails":"{choose.choice(["", "", "", "declined"])}"}}'
         job_id = choose.randbytes(16) if n % 9 == 0 else app.ids.job()
         task = "rare" if 40 <= n < 60 or n % 20 == 0 else "charge"

@@ -5,18 +5,19 @@ from __future__ import annotations
 import pytest
 
 from relet.clock import Ids
-from relet.job.job import NewJob, Options
+from relet.job.job import NewJob
 from relet.operations import bulk_actions
 from relet.rules.monitoring.run_stats import COLUMNS, bucket
 from relet.store.port.metrics import PendingStats
 from tests.cli.conftest import Cli, SampleStore
+from tests.support.customers import options_for_customer
 from tests.support.units import SECOND
 
 
 def flood(shop: SampleStore) -> None:
     shop.store.enqueue(
         [
-            NewJob(Ids().job(), "t", args=f'{{"customer":"{name}"}}', options=Options(fair=name))
+            NewJob(Ids().job(), "t", args=f'{{"customer":"{name}"}}', options=options_for_customer(name))
             for name in ("globex", "globex", "acme")
         ]
     )
