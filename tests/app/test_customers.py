@@ -132,6 +132,22 @@ def test_inheriting_items_share_a_chunk_and_obey_a_pause(app, t):
     assert calls == [["of 1", "of 2"]]
 
 
+def test_job_that_a_mixed_chunk_enqueues_has_no_customer(app, t):
+    probe, seen = declare_probe(app)
+
+    @app.chunk_task(size=10, wait="1m")
+    def index(lines: list[int]) -> None:
+        probe.enqueue(len(lines))
+
+    @app.task(customer="{customer_id}")
+    def write(customer_id: int) -> None:
+        index.options(delay="1m").enqueue(customer_id)
+
+    app.enqueue_many(write.call(customer) for customer in (1, 2))
+    t.play("10m")
+    assert seen == [None]
+
+
 def test_limit_counts_by_the_inherited_customer(app, t):
     probe, seen = declare_probe(app, limits=[Limit("crm", rate="1/hour", per="customer")])
 
