@@ -64,6 +64,7 @@ BY_TYPE: dict[str, list[Case]] = {
     "State": words("dead"),
     "CustomerId": [*words("{n}"), Case(7, "7"), Case(7.0), Case(True)],
     "IdempotencyKey": [Case(7), Case(7.0), Case("order:{n}", refused=True)],
+    "Literal['jobs', 'calls']": words("calls"),
     "Literal[False]": [Case(False), Case(0)],
     "Mapping[str, Scalar]": [Case({member("gpu"): member("a100")}, {"gpu": "a100"}), Case(["gpu"]), Case({})],
     "Mapping[str, str]": [Case({member("a"): member("b")}, {"a": "b"}), Case({"a": 1}), Case(["a"])],

@@ -241,6 +241,12 @@ def on_hold(app: App) -> str:
     return ""
 
 
+def paused_and_throttled(app: App) -> str:
+    app.customers.pause("lead", field="args.metal")
+    app.customers.throttle("lead", "1/min", field="args.metal")
+    return "/customers?field=args.metal"
+
+
 def forgotten_queue(app: App) -> str:
     app.queues["forgotten"].pause()
     return "/silence?problem=queue_paused:forgotten"
@@ -262,6 +268,7 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
         "customers:customers.hold customers:customers.resume customers:customers.hold#2 customers:customers.resume",
     ),
     ("/customers", "customers:customers.hold#3 customers:customers.resume"),
+    (paused_and_throttled, "customers:customers.resume#2"),
     ("/customers", "customers:customers.erase"),
     (on_hold, "problems:form"),
     (forgotten_queue, "silence:alerts.silence problems:alerts.unsilence"),
