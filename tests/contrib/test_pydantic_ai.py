@@ -317,7 +317,7 @@ def test_rate_limited_llm_request_is_not_retried_before_its_retry_after_time(app
 
 @one_engine
 @pytest.mark.parametrize("changes", [False, True])
-def test_job_log_warns_if_an_agent_tool_mutates_the_agents_dependencies(app: App, t: Harness, changes: bool):
+def test_flow_is_held_if_a_tool_changes_the_agents_dependencies(app: App, t: Harness, changes: bool):
     agent = Agent(TestModel(), name="shop", deps_type=list[str], capabilities=[ReletDurability()])
 
     @agent.tool
@@ -331,4 +331,4 @@ def test_job_log_warns_if_an_agent_tool_mutates_the_agents_dependencies(app: App
 
     job = shop.enqueue()
     t.run_until_idle()
-    assert (job.state, ["deps changed" in line.message for line in job.logs]) == ("succeeded", [True] * changes)
+    assert (job.state, "deps changed" in (job.info().error or "")) == ("dead" if changes else "succeeded", changes)

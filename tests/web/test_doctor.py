@@ -20,6 +20,20 @@ def test_doctor_endpoint_reports_a_paused_queue_and_suggests_the_command_to_resu
     assert "hunter2" not in page
 
 
+def test_doctor_names_the_tasks_that_leave_the_customer_to_a_guess():
+    def sync(customer_id: int) -> None: ...
+
+    def notes() -> list[str]:
+        return [one.found for one in app.doctor().findings if one.check == "customers"]
+
+    with App("sqlite:///:memory:") as app:
+        app.task(name="undeclared")(sync)
+        app.task(name="shared", customer=False)(sync)
+        assert [note.rpartition(" for ")[2] for note in notes()] == ["undeclared"]
+        app.task(name="declared", customer="{customer_id}")(sync)
+        assert notes() == []
+
+
 def test_doctor_notes_keys_that_are_built_from_a_secret(app: App):
     def sync(api_key: str, auth: dict[str, str], token: str, pin: str, page: int) -> None: ...
 

@@ -10,7 +10,7 @@ from relet.formats.duration import to_us
 from relet.operations.demand import DemandSnapshot
 from relet.operations.doctor.examine import check_host, check_store, run_checklist, summarize_findings
 from relet.operations.doctor.health import health_of, uptimes
-from relet.operations.doctor.tasks import check_pools, check_secrets_in_keys, check_timeouts
+from relet.operations.doctor.tasks import check_customers, check_pools, check_secrets_in_keys, check_timeouts
 from relet.operations.operation import Input, Invocation, query
 from relet.operations.problems.snapshot import Snapshot, databases_of, read_snapshot
 from relet.records.health import Health, ScaleHint, Uptimes
@@ -82,6 +82,7 @@ def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding
         *check_host(settings, clock),
         *check_timeouts(call.app.tasks),
         *check_secrets_in_keys(call.app.tasks),
+        *check_customers(call.app.tasks),
         *check_pools(databases, settings.slots),
         *check_store(call.store, settings, clock, snapshot, call.loaded_tasks),
     ]

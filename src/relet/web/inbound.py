@@ -76,7 +76,7 @@ def _enqueue_once(
         return _answered_job_id(row), False
     payload = build_received(hook, event.id, event.type, from_at(app.clock.now()).astimezone(UTC), body, headers)
     arguments = {hook.parameter: msgspec.to_builtins(payload)}
-    job_id = app.enqueue_by_name(hook.task.name, arguments, job_id=UUID(bytes=row.job_id)).id.bytes
+    job_id = app._enqueue_by_name(hook.task.name, arguments, job_id=UUID(bytes=row.job_id)).id.bytes
     # If another job has the task's unique key, that job stands for the event, and the recorded id is never used.
     created = job_id == row.job_id
     store.end_once(scope, key, 202 if created else 200, "" if created else job_id.hex())
