@@ -93,5 +93,5 @@ def _refusal(task: str, argument: str, selection: str) -> UsageError:
     return UsageError(
         f"Jobs of {task} have the argument {argument}, but no customer, and Relet does not guess. "
         f"Nothing was changed. Declare the task with customer='{{{argument}}}', or with customer=False if the argument "
-        f"means something else. For the jobs that are already stored, first repeat this action with {selection}."
+        f"means something else. For stored jobs, and for Celery tasks, first repeat this action with {selection}."
     )

@@ -171,12 +171,12 @@ app.send_task("billing.charge", task_id="foreign")
     ]
 
 
-def test_moved_task_is_masked_and_found_by_customer_like_a_direct_one(switch):
+def test_moved_task_is_masked_and_found_by_argument_like_a_direct_one(switch):
     for switched in (False, True):
         switch.send("invite.delay(7, 'hunter2', (1, 2))", switched=switched)
     switch.move("--yes")
 
-    listed = json.loads(switch.new().python("-m", "relet", "jobs", "ls", "--customer", "7", "--json"))
+    listed = json.loads(switch.new().python("-m", "relet", "jobs", "ls", "--arg", "customer_id=7", "--json"))
     assert [job["args"] for job in listed["jobs"]] == [
         {"customer_id": 7, "password": "[redacted]", "seats": [1, 2]}
     ] * 2
