@@ -135,9 +135,17 @@ cross join lateral (
            limit 1 for update skip locked) w;
 
 -- name: edge_end_one
-update relet.edge e set outcome = case p.outcome when 'retryable' then 'failed' else p.outcome end
+-- This never inserts, because each edge is locked first. But unlike an update with a join, an upsert finds its rows by
+-- their key even if it was planned for an empty table.
+insert into relet.edge as e (child_id, parent_id, place, hold, need, outcome)
+select o.child_id, o.parent_id, o.place, o.hold, o.need, case p.outcome when 'retryable' then 'failed' else p.outcome end
 from unnest(:child_ids, :parent_ids, :outcome_texts) as p(child_id, parent_id, outcome)
-where e.child_id = p.child_id and e.parent_id = p.parent_id and e.outcome is null and not (e.hold = 1 and p.outcome in ('dead', 'retryable'))
+cross join lateral (
+    select * from relet.edge o
+    where o.child_id = p.child_id and o.parent_id = p.parent_id and o.outcome is null
+      and not (o.hold = 1 and p.outcome in ('dead', 'retryable'))
+    for no key update) o
+on conflict (child_id, parent_id) do update set outcome = excluded.outcome
 returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: resolve_done
