@@ -68,6 +68,23 @@ def test_repeated_cost_report_is_counted_once(store: Store):
     assert dollars(store) == dollars(store, HOUR) == 3
 
 
+def running_total(claim: Claim, amount: str) -> JobUpdates:
+    return JobUpdates(usage=[JobUsage(claim.job_id, claim.epoch, 0, "cost", amount, "USD", None, added="1")])
+
+
+def test_running_total_counts_its_highest_amount_once(store: Store):
+    put_new(store)
+    worker = Worker(store)
+    claim = worker.take()
+
+    for amount in ("2", "9", "9", "10", "3"):
+        worker.turn(updates=running_total(claim, amount))
+    Worker(store).turn(updates=running_total(claim, "50"))
+
+    assert dollars(store) == dollars(store, HOUR) == 10
+    assert [entry.amount for entry in store.insights.usage(claim.job_id)] == ["10"]
+
+
 def test_cost_report_that_repeats_an_earlier_entry_adds_only_the_new_entry(store: Store):
     put_new(store)
     worker = Worker(store)

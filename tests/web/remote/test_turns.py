@@ -222,6 +222,14 @@ def test_log_lines_and_usage_figures_that_a_worker_sends_twice_are_saved_only_on
     assert job.cost["USD"] == Decimal("0.25")
 
 
+def test_usage_that_is_sent_again_beside_other_updates_counts_once(site: Site):
+    job, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    for numbers in ((0, 1), (1, 2)):
+        site.post(session, say=[of(got, n=n, usage={"pages": 1}) for n in numbers])
+    assert job.cost["pages"] == 3
+
+
 def test_remote_workers_obey_expiry_queue_limits_and_required_capabilities(site: Site):
     site.app.queue("images", concurrency=2)
     expired = site.resize.options(expires=1).enqueue("old")

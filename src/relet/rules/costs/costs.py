@@ -1,6 +1,6 @@
 """Exact arithmetic and formatting for the costs and usage, such as dollars or tokens, that running jobs report.
 
-Each amount is stored with its job exactly as it was reported. Totals are fixed-point integers in units of 10^-12, which
+Amounts are stored with their job without rounding. Totals are fixed-point integers in units of 10^-12, which
 is precise enough for the price of a single token. In Python a total is one integer. The database splits it over two
 columns. This module does no I/O.
 
@@ -72,6 +72,21 @@ def amount_of(kind: str, amount: object) -> str:
             f"The amount {shown(amount)} given for {shown(kind)} is negative or too large. Nothing was recorded. Give "
             "a number from 0 to 10^15."
         )
+    return _stored_text(number)
+
+
+def add_amounts(first: str, second: str) -> str | None:
+    """Add two stored amounts exactly. Return None if the sum is too large for one entry."""
+    number = _EXACT.add(Decimal(first), Decimal(second))
+    return _stored_text(number) if number <= MAX_AMOUNT else None
+
+
+def increase_of(before: str, after: str) -> str:
+    """Return by how much an entry raises the totals when its amount grows. Each amount is rounded, not the difference."""
+    return str(decimal_of((total_of(after) or 0) - (total_of(before) or 0)))
+
+
+def _stored_text(number: Decimal) -> str:
     return format(number, "f") if number.adjusted() > -30 else str(number)
 
 

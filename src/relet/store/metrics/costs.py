@@ -1,6 +1,6 @@
 """Add the costs that running jobs report to the stored cost totals, and read those totals.
 
-Each usage entry is added to the totals in the same transaction that stores the entry. It therefore counts exactly once,
+An amount is added to the totals in the transaction that stores or raises its entry. It therefore counts exactly once,
 even if the worker sends it again, and regardless of how the run ends.
 """
 

@@ -28,7 +28,7 @@ from relet.job.settlement import RunTiming
 from relet.job.state import State
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import ParentRow
-from relet.store.port.values import JobUpdate
+from relet.store.port.values import JobUpdate, JobUsage
 from relet.web.remote.protocol import MAX_USAGE_KINDS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.cleanup.libraries import RunLibraries
 from relet.work.registry import RegisteredTask
@@ -183,6 +183,10 @@ class RemoteRun(Run):
             [_parent(parent) for parent in self.parents()] if self.registered.takes_context else None,
             [*defaulted, *self._task.codec.ignored_fields(self.stored_args)],
         )
+
+    def note(self, note: JobUpdate) -> None:
+        # A repeated request may hold other updates than the first, so each amount must keep its own number.
+        super().note(note._replace(added=None) if isinstance(note, JobUsage) else note)
 
     def apply_update(self, note: RunNote) -> None:
         """Record the progress, log line, usage or cost that a remote worker reports for this job. Raises UsageError.

@@ -1,7 +1,4 @@
-"""Sum up the usage and costs that each run reports, and log them with the worker's total when the run ends.
-
-These sums are only for the log. The store keeps its own permanent sums for all workers.
-"""
+"""Sum up the usage and costs that each run reports, both for the store and for the worker's log."""
 
 from __future__ import annotations
 
@@ -10,13 +7,33 @@ from threading import Lock
 from uuid import UUID
 
 from relet.job.job import Claim, ClaimKey
-from relet.rules.costs.costs import Sums, decimal_of, total_of, unit_of
+from relet.rules.costs.costs import Sums, add_amounts, decimal_of, total_of, unit_of
 from relet.runtime.events import Emitter
 from relet.store.port.values import JobUsage
 
+MAX_RUNNING_TOTALS = 1_000
+"""How many subjects a run remembers. Details that differ in each call would otherwise fill the worker's memory."""
+
+
+class RunningTotals:
+    """Adds up the amounts that one run reports for the same subject, so that a loop stores one entry. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._entries: dict[object, JobUsage] = {}
+
+    def add(self, entry: JobUsage) -> JobUsage:
+        """Return the entry to store: the earlier one of its subject with a higher amount, or else `entry` itself."""
+        earlier = self._entries.get(entry.subject)
+        if earlier is not None and (total := add_amounts(earlier.amount, entry.amount)):
+            entry = earlier._replace(amount=total, added=entry.amount)
+        elif len(self._entries) >= MAX_RUNNING_TOTALS:
+            self._entries.clear()
+        self._entries[entry.subject] = entry
+        return entry
+
 
 class UsageTotals:
-    """Totals of what jobs report spending, such as tokens or money, per running job and for the whole worker.
+    """Totals for the log of what jobs report spending, such as tokens or money, per running job and for the worker.
 
     Amounts are kept by unit, as integer multiples of 10^-12. Thread-safe.
     """
@@ -31,7 +48,7 @@ class UsageTotals:
 
     def add(self, entry: JobUsage) -> None:
         """Add an amount that a job has spent, such as tokens or money, to the total of its run."""
-        amount = total_of(entry.amount)
+        amount = total_of(entry.added or entry.amount)
         if amount is None:
             return
         with self._lock:
