@@ -100,7 +100,8 @@ def test_store_corrects_schedules_that_have_a_wrong_next_run_time(app: App, bed:
     bed.rows(f"update relet.schedule set next_at = next_at + {HOUR}")
     store = bed.open()
 
-    assert store.correct_schedules("", 2) == "b"
-    assert store.correct_schedules("b", 2) is None
+    after = store.correct_schedules(None, 2)
+    assert bed.rows("select count(distinct next_at) from relet.schedule") == [(2,)]
+    assert store.correct_schedules(after, 2) is None
 
     assert bed.rows("select next_at from relet.schedule") == correct_times

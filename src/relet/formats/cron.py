@@ -97,13 +97,6 @@ class Cron(msgspec.Struct, frozen=True):
             + self._count_earlier_that_day(top)
         )
 
-    def explain(self) -> str:
-        """Describe the expression in English, for example "at 09:30 on Monday to Friday"."""
-        text = self.sim.explain().replace(" through ", " to ")
-        # Correct the ordinals "21th", "22th", "23th" and "31th", which the cronsim library gets wrong.
-        text = re.sub(r"\b([2-5])([123])th\b", lambda day: day[1] + _ORDINALS[day[2]], text)
-        return text[0].lower() + text[1:]
-
     def _count_earlier_that_day(self, local: int) -> int:
         """Count the matching times that come before `local` on the same day."""
         day, rest = divmod(local, DAY)
@@ -148,6 +141,15 @@ def check(text: str) -> None:
     Valid texts are remembered, because every read of a schedule checks one. The `Cron` is not, because it takes kilobytes.
     """
     parse(text)
+
+
+@lru_cache(maxsize=REMEMBERED_SCHEDULES)
+def explain(text: str) -> str:
+    """Describe a cron expression in English, for example "at 09:30 on Monday to Friday"."""
+    words = parse(text).sim.explain().replace(" through ", " to ")
+    # Correct the ordinals "21th", "22th", "23th" and "31th", which the cronsim library gets wrong.
+    words = re.sub(r"\b([2-5])([123])th\b", lambda day: day[1] + _ORDINALS[day[2]], words)
+    return words[0].lower() + words[1:]
 
 
 def _expand_macro(text: str) -> str:

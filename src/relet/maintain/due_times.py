@@ -9,6 +9,9 @@ from relet.maintain.protocol import BATCH, BATCH_PAUSE_US
 from relet.runtime.clock import HOUR, SECOND
 from relet.store.port.store import Store
 
+SCHEDULES_PER_RUN = 100
+SCHEDULES_PAUSE_US = 5 * SECOND
+
 
 class CorrectRetries:
     """Reschedule retries that would wait too long because the database's clock was wrong.
@@ -27,15 +30,16 @@ class CorrectRetries:
 class CorrectSchedules:
     """Recompute the next due time of each cron schedule, because the rules of its time zone may have changed.
 
-    Python caches time zone rules, so a change is usually noticed only after a worker restarts.
+    Python caches time zone rules, so a change is usually noticed only after a worker restarts. A change is
+    announced days ahead, so the schedules are checked slowly, and thousands of them do not burden a worker's start.
     """
 
     name = "correct schedule times"
     every_us = HOUR
 
     def __init__(self) -> None:
-        self._after = ""
+        self._after: tuple[int, str] | None = None
 
     def run(self, store: Store) -> int | None:
-        self._after = store.correct_schedules(self._after, BATCH) or ""
-        return BATCH_PAUSE_US if self._after else None
+        self._after = store.correct_schedules(self._after, SCHEDULES_PER_RUN)
+        return SCHEDULES_PAUSE_US if self._after else None

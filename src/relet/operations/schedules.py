@@ -26,6 +26,7 @@ from relet.records.workers import WorkerAdvice
 from relet.rules.schedules.schedule import Schedule, ScheduleKind, check_references
 from relet.rules.why.schedule import explain_schedule
 from relet.store.metrics.workers import count_standby_workers
+from relet.store.port.page import MAX_PAGE_SIZE
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store
 
@@ -159,8 +160,10 @@ def routines(call: Invocation, _params: Input) -> RoutineList:
 def schedules(call: Invocation, params: ListSchedules) -> ScheduleList:
     """List schedules that were added at run time."""
     read_page = partial(call.store.insights.schedule_page, ScheduleKind.SCHEDULE.value, params.search)
-    found = [ScheduleStatus.of(row) for row in read_page(params.after or "", params.limit)]
+    found = [ScheduleStatus.of(row) for row in read_page(params.after or "", params.limit or MAX_PAGE_SIZE)]
     if params.limit is None:
+        while found and (rows := read_page(found[-1].name, MAX_PAGE_SIZE)):
+            found += map(ScheduleStatus.of, rows)
         return ScheduleList(found)
     has_more = len(found) == params.limit and read_page(found[-1].name, 1)
     return ScheduleList(found, found[-1].name if has_more else None)
@@ -189,21 +192,23 @@ def _check_dependencies(store: Store, definition: Schedule) -> None:
     """Raise DefinitionError if the schedule depends on one that does not exist, or if the dependencies form a cycle."""
     if not definition.depends_on:
         return
-    known = {row.definition.name: row.definition for row in store.insights.schedules()} | {definition.name: definition}
-    unknown = next((dependency for dependency in definition.depends_on if dependency not in known), None)
-    if unknown is not None:
-        suggestion = nearest(unknown, known)
-        hint = f"Did you mean {suggestion!r}?" if suggestion else "List the routines and schedules to check the name."
-        raise DefinitionError(
-            f"Schedule {definition.name!r} depends on {unknown!r}, which is not in the store. Nothing was changed. {hint}"
-        )
-    reached: dict[str, Schedule] = {}
-    to_visit = [definition.name]
+    reached = {definition.name: definition}
+    to_visit = list(definition.depends_on)
     while to_visit:
-        name = to_visit.pop()
-        if name in known and name not in reached:
-            reached[name] = known[name]
-            to_visit += known[name].depends_on
+        name = to_visit.pop(0)
+        if name in reached:
+            continue
+        if row := store.insights.schedule(name):
+            reached[name] = row.definition
+            to_visit += row.definition.depends_on
+        elif name in definition.depends_on:
+            suggestion = nearest(name, [definition.name, *(row.definition.name for row in store.insights.schedules())])
+            hint = (
+                f"Did you mean {suggestion!r}?" if suggestion else "List the routines and schedules to check the name."
+            )
+            raise DefinitionError(
+                f"Schedule {definition.name!r} depends on {name!r}, which is not in the store. Nothing was changed. {hint}"
+            )
     check_references(reached)
 
 

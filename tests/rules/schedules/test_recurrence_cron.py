@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import UsageError
-from relet.formats.cron import MACROS, parse
+from relet.formats.cron import MACROS, explain, parse
 
 MINUTE = 60 * SECOND
 
@@ -29,7 +29,7 @@ MINUTE = 60 * SECOND
     ],
 )
 def test_cron_expression_is_described_in_words(text: str, words: str) -> None:
-    assert parse(text).explain() == words
+    assert explain(text) == words
 
 
 @pytest.mark.parametrize("word", MACROS)
@@ -98,8 +98,8 @@ def test_arbitrary_text_is_either_parsed_to_a_working_cron_expression_or_refused
         return
     found = next(cron.matches_from(1_700_000_000 * SECOND), None)
     assert found is None or found % MINUTE == 0
-    assert cron.explain()
-    assert parse(cron.fields).explain() == cron.explain()
+    assert explain(text)
+    assert explain(cron.fields) == explain(text)
 
 
 @given(

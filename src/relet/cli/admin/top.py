@@ -124,7 +124,9 @@ VIEWS: tuple[View, ...] = (
     View(
         "r",
         "routines and schedules",
-        lambda host: [routine_status(host.store, row) for row in host.store.insights.schedules()[:MAX_ROWS]],
+        lambda host: [
+            routine_status(host.store, row) for row in host.store.insights.schedule_page("", "", "", MAX_ROWS)
+        ],
         lambda now, _style: routines.columns(now),
     ),
     View(

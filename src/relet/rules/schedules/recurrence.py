@@ -10,7 +10,7 @@ from typing import Literal, Self, cast
 import msgspec
 
 from relet.errors import UsageError
-from relet.formats.cron import LocalTimes, check, parse, zone_of
+from relet.formats.cron import LocalTimes, check, explain, parse, zone_of
 from relet.formats.duration import MAX_US, Duration, format_us, to_us
 from relet.formats.moment import LAST_AT
 from relet.formats.textsafe import shown
@@ -157,7 +157,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def describe(self) -> str:
         """Describe the rule in English, as in "every 5 minutes" or "at 09:30 on Monday to Friday, Europe/Oslo"."""
-        return f"{parse(self.cron).explain()}, {self.tz}" if self.cron else f"every {_spell_out(self.every_us)}"
+        return f"{explain(self.cron)}, {self.tz}" if self.cron else f"every {_spell_out(self.every_us)}"
 
     def _times(self) -> LocalTimes | Interval:
         if self.cron:

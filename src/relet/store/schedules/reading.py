@@ -19,7 +19,6 @@ from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
 from relet.store.schedules.deployed import DeployedCode
 
 LATEST_AT = FAR_FUTURE
-_NO_LIMIT = 2**31 - 1
 
 
 class ScheduleReading(StoreMethods):
@@ -30,12 +29,12 @@ class ScheduleReading(StoreMethods):
         with self._db.read() as tx:
             return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in tx.all("schedule_rows", kind=kind)])
 
-    def schedule_page(self, kind: str, search: str, after: str, limit: int | None) -> list[ScheduleRow]:
+    def schedule_page(self, kind: str, search: str, after: str, limit: int) -> list[ScheduleRow]:
         """Return the schedules of one kind whose name contains `search` and sorts after `after`, sorted by name.
 
-        ASCII letters match regardless of case. If `limit` is None, all of them are returned.
+        ASCII letters match regardless of case. An empty `kind` matches any kind.
         """
-        size = _NO_LIMIT if limit is None else page_size(limit)
+        size = page_size(limit)
         with self._db.read() as tx:
             rows = tx.all("schedule_page", kind=kind, name_like=like_pattern(search), schedule=after, limit=size)
             return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in rows])

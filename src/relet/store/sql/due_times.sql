@@ -28,11 +28,11 @@ set ready_at = ready_at - :ahead_us, started_at = started_at - :ahead_us, ended_
 where job_id = :job_id and epoch = :epoch;
 
 -- name: schedule_upcoming
--- Return a page of the active schedules that wait for their next due time (primary key).
+-- Return a page of the active schedules that have a time zone other than UTC, the earliest due first (index schedule_due).
 select s.name, s.definition, s.revision, s.settled_until, s.next_at, relet.now_us() from relet.schedule s
-where s.name > :after and s.next_at > relet.now_us() and s.settled_until <= relet.now_us()
-  and s.paused_at is null and s.disabled_at is null
-order by s.name limit :limit;
+where s.next_at >= :next_at and (s.next_at > :next_at or s.name > :after) and s.next_at > relet.now_us()
+  and s.settled_until <= relet.now_us() and s.paused_at is null and s.disabled_at is null and s.definition like '%"tz":%'
+order by s.next_at, s.name limit :limit;
 
 -- name: schedule_correct
 -- Store a schedule's corrected due time, unless the schedule is locked, or has fired or was changed since it was read.
