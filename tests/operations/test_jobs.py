@@ -143,3 +143,15 @@ def test_bulk_methods_of_the_python_api_change_every_job_that_matches_the_filter
         assert (app.jobs.release_all(queue="other"), app.jobs.retry_all(queue="other")) == (0, 0)
         with pytest.raises(UsageError):
             app.jobs.delete_all()
+
+
+def test_list_of_large_jobs_has_short_pages_that_leave_nothing_out(app: App):
+    @app.task
+    def keep(text: str) -> None: ...
+
+    text = "x" * 100_000
+    jobs = [keep.enqueue(text) for _ in range(110)]
+
+    page = asked(app, "/jobs?limit=1000")
+    assert (len(page["jobs"]), page["next"], page["back_to"]) == (50, page["jobs"][-1]["id"], None)
+    assert [(job.id, job.args) for job in app.jobs.list(limit=1000)] == [(job.id, {"text": text}) for job in jobs[::-1]]

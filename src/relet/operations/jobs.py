@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 from uuid import UUID
@@ -21,9 +21,12 @@ from relet.operations.bulk import Cancellations, Changes
 from relet.operations.cancels import choice_of, require_choice
 from relet.operations.direct_changes import change_matching, change_one, run_for_many, run_for_one
 from relet.operations.matching import (
+    FIRST_PAGE_SIZE,
+    PAGE_CHARS,
     JobQuery,
     Page,
     build_matcher,
+    loaded_chars,
     possible_states,
     scan_jobs,
     scan_states,
@@ -74,9 +77,9 @@ class JobPage(Record, frozen=True):
 
     To get the next page, pass the value of `next` as the parameter `before`. `next` is null on the last page.
 
-    A filtered search stops after one second, so a short page is not always the last. `back_to` then shows how far back
-    the search got. The child jobs of a flow are listed at their flow's time, and a scheduled run at its due time, so
-    follow `next` to find every recent job.
+    A short page is not always the last. A page ends early once its arguments and results have several megabytes. A
+    filtered search stops after one second, and `back_to` then shows how far back it got. The child jobs of a flow are
+    listed at their flow's time, and a scheduled run at its due time, so follow `next` to find every recent job.
     """
 
     jobs: list[JobInfo]
@@ -91,12 +94,13 @@ def ls(call: Invocation, params: ListJobs) -> JobPage:
     state = matcher.store_filter.state
     states = possible_states(params)
     before = id_or_none(params.before)
+    first_size = min(params.limit, FIRST_PAGE_SIZE)
     if state is None and 0 < len(states) < len(State):
-        pages = scan_states(call.store, matcher, states, before, params.limit)
+        pages = scan_states(call.store, matcher, states, before, first_size)
     else:
-        pages = scan_jobs(call.store, matcher, state, before, params.limit)
+        pages = scan_jobs(call.store, matcher, state, before, first_size)
     found, after = _fill_page(call, pages, params.limit)
-    back_to = None if after is None or len(found) == params.limit else call.store.insights.job(after)
+    back_to = None if after is None or _is_full(found, params.limit) else call.store.insights.job(after)
     return JobPage(
         jobs=[JobInfo.of(row) for row in found],
         back_to=None if back_to is None else from_at(back_to.created_at),
@@ -111,11 +115,15 @@ def _fill_page(call: Invocation, pages: Iterator[Page[JobRow]], limit: int) -> t
     for page in pages:
         found += page.rows[: limit - len(found)]
         call.report_progress(searched=page.searched)
-        if len(found) == limit:
+        if _is_full(found, limit):
             return found, found[-1].id
         if call.app.clock.steady() > until:
             return found, page.before
     return found, None
+
+
+def _is_full(found: Sequence[JobRow], limit: int) -> bool:
+    return len(found) == limit or sum(map(loaded_chars, found)) > PAGE_CHARS
 
 
 class ShowJob(OneJob):
