@@ -53,10 +53,11 @@ class EventStreams:
         progress = JobWatcher.parse(request.headers.get("last-event-id") or request.query_params.get("after", ""))
         job_id = request.path_params["id"]
         with_steps = visitor.may(flows.steps.name, flows.steps.role)
+        max_results_size = self._pool.app.settings.max_flow_results_bytes
 
         def read_events(store: Store, refresh: bool = True) -> list[JobEvent]:
             with self._pool.decrypting.for_visitor(store, visitor, job_id, refresh=refresh):
-                events = progress.read(store.insights, require_job(store, job_id))
+                events = progress.read(store.insights, require_job(store, job_id), max_results_size)
             return [event for event in events if with_steps or event.step is None]
 
         first_events = await self._pool.run(lambda store: read_events(store, refresh=False))

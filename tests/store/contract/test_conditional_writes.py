@@ -117,7 +117,7 @@ def test_every_route_saves_where_the_name_of_a_step_comes_from(store: Store, is_
         worker.turn(updates=JobUpdates(records=records))
     else:
         store.record_steps(worker.id, records)
-    assert [row.naming for row in store.insights.history(job_id, 1)] == [Naming.FUNCTION]
+    assert [row.naming for row in store.insights.history(job_id, 1, 1_000)] == [Naming.FUNCTION]
 
 
 def test_idempotency_key_cannot_be_reused_for_a_different_request(bed: Bed, store: Store):

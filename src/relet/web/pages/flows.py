@@ -88,7 +88,9 @@ def flow_variables(details: ShownJob) -> PageData:
 
 def load_steps_panel(request: PageRequest) -> PageData:
     flow_steps: FlowSteps | None = (
-        request.read("jobs.steps", id=request.path_params["id"]) if request.may("jobs.steps") else None
+        request.read("jobs.steps", id=request.path_params["id"], fan_out_results=False)
+        if request.may("jobs.steps")
+        else None
     )
     if flow_steps is None or flow_steps.flow is None:
         return {}
@@ -140,7 +142,7 @@ def waits_of_form(form: Mapping[str, Any], request: PageRequest) -> list[StepInf
     """Return the steps that a submitted event form answers, if the user may see them."""
     if not request.may("jobs.steps"):
         return []
-    steps: list[StepInfo] = request.read("jobs.steps", id=str(form.get("flow"))).steps
+    steps: list[StepInfo] = request.read("jobs.steps", id=str(form.get("flow")), fan_out_results=False).steps
     return [
         step
         for step in steps

@@ -102,3 +102,8 @@ select null, u.job_id, u.epoch, u.stands, u.reason from (
         select c.reason from relet.control c where c.job_id = a.job_id and c.verb = 'cancel') end as reason
     from asked a offset 0) u
 where not u.stands or u.reason is not null;
+
+-- name: step_value_size
+-- tags: macro
+-- Unlike `length`, this does not read a value that is stored outside its row.
+octet_length(s.value)
