@@ -24,6 +24,7 @@ POOLS = {
     "async": (AsyncShop, {"pool_pre_ping": False}),
     "async with ping": (AsyncShop, {"pool_pre_ping": True}),
     "django": (DjangoShop, {"CONN_MAX_AGE": 600}),
+    "django's defaults": (DjangoShop, {}),
     "django's pool": (DjangoShop, {"OPTIONS": {"pool": {"min_size": 2}}}),
     "django's pool with checks": (DjangoShop, {"OPTIONS": {"pool": {"min_size": 2}}, "CONN_HEALTH_CHECKS": True}),
 }
@@ -80,7 +81,7 @@ def test_atomic_job_leaves_a_read_only_primary_without_using_an_attempt(pool, ap
         assert shop.entries() == ["payment"]
 
 
-@pytest.mark.parametrize("pool", ["sqlalchemy with ping", "django", "django's pool"])
+@pytest.mark.parametrize("pool", ["sqlalchemy with ping", "django", "django's defaults", "django's pool"])
 def test_plain_job_leaves_a_read_only_primary_within_its_outage_attempts(pool, app, pg_url):
     with pooled_shop(pool, app, pg_url) as shop:
         pay = declare_pay(shop, atomic=False, retry=Retry(1, first="200ms", outage=10))
@@ -137,7 +138,7 @@ def test_atomic_job_does_not_wait_on_an_idle_connection_to_a_lost_server(pool, a
 
 
 @pytest.mark.usefixtures("quick_checks")
-@pytest.mark.parametrize("pool", ["sqlalchemy with ping", "django", "django's pool with checks"])
+@pytest.mark.parametrize("pool", ["sqlalchemy with ping", "django", "django's defaults", "django's pool with checks"])
 def test_plain_job_does_not_wait_for_a_health_check_on_a_lost_server(pool, app, pg_url):
     with PostgresProxy(pg_url) as proxy, pooled_shop(pool, app, proxy.url) as shop:
         pay = declare_pay(shop, atomic=False)

@@ -8,6 +8,7 @@ from tests.atomic.orms import AsyncShop, DjangoShop, SqlalchemyShop
 
 POOLS: dict[str, tuple[Any, dict[str, Any]]] = {
     "django": (DjangoShop, {"CONN_MAX_AGE": 600, "CONN_HEALTH_CHECKS": True}),
+    "django_defaults": (DjangoShop, {}),
     "django_pool": (DjangoShop, {"OPTIONS": {"pool": True}}),
     "sqlalchemy": (SqlalchemyShop, {"pool_pre_ping": True}),
     "asyncpg": (AsyncShop, {"pool_pre_ping": True}),

@@ -5,8 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
-from functools import partial
+from functools import partial, wraps
 from typing import Any
+
+from relet.runtime.forksafe import ProcessLock
+
+_WRAPPING_LOCK = ProcessLock()
 
 
 def is_django_in_tests() -> bool:
@@ -77,6 +81,44 @@ def wrap_health_checks(connection: Any, around: Callable[[Any], AbstractContextM
             _call_in(around(driver), partial(check, driver))
 
         vars(pool).update(_check=wrapped_check, relet_checks=True)
+
+
+def wrap_new_connections(backend: Any, around: Callable[[Callable[[], Any], Any, Any], Any]) -> None:
+    """Make a backend's class call `around(connect, connection, params)` for a driver's connection. This may be repeated."""
+    if hasattr(backend, "relet_wraps_connections"):
+        return
+    with _WRAPPING_LOCK.here():
+        usual = backend.get_new_connection
+
+        @wraps(usual)
+        def get_new_connection(self: Any, conn_params: Any) -> Any:
+            return around(partial(usual, self, conn_params), self, conn_params)
+
+        if not hasattr(backend, "relet_wraps_connections"):
+            backend.get_new_connection = get_new_connection
+            backend.relet_wraps_connections = True
+
+
+def note_isolation_level(connection: Any, level: object) -> None:
+    """Set the field that the PostgreSQL backend sets when it opens a driver's connection itself."""
+    connection.isolation_level = level
+
+
+def detach_driver(connection: Any) -> None:
+    """Make a connection count as closed, but leave its driver's connection open."""
+    connection.connection = None
+
+
+def has_used_server_cursor(connection: Any) -> bool:
+    """Return whether `QuerySet.iterator` has opened a cursor on the server since the last call of this function."""
+    count = getattr(connection, "_named_cursor_idx", None)
+    connection._named_cursor_idx = count and 0
+    return count != 0  # If a release of Django no longer counts, assume the worst.
+
+
+def configure_as_new(pool: Any, driver: Any) -> None:
+    """Give a connection of Django's pool the time zone and the role that the pool gives to a new one."""
+    pool._configure(driver)
 
 
 def _call_in(block: AbstractContextManager[object], function: Callable[[], object]) -> object:

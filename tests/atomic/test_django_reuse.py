@@ -1,0 +1,228 @@
+"""Django jobs reuse their connections to PostgreSQL, and none inherits another's session."""
+
+import os
+from contextlib import closing
+
+import pytest
+from asgiref.sync import sync_to_async
+from django.db import connection
+from django.db.backends.signals import connection_created
+from psycopg.types.string import TextLoader
+
+from relet import Retry
+from tests.atomic.orms import DjangoShop
+from tests.atomic.test_switchovers import address_of_old_primary
+from tests.support.proxy import PostgresProxy
+from tests.support.waiting import WAIT_SECONDS, until
+
+pytestmark = pytest.mark.slow
+
+PID = "select pg_backend_pid()"
+STATE = """
+select current_user::text, current_setting('search_path'), current_setting('TimeZone'),
+    coalesce(current_setting('app.tenant', true), ''), to_regclass('pg_temp.scratch') is null,
+    (select count(*) from pg_locks where pid = pg_backend_pid() and objid = 4242),
+    (select count(*) from pg_listening_channels()), (select count(*) from pg_cursors where name = 'held'),
+    (select count(*) from pg_prepared_statements where name = 'mine')
+"""
+LEAVE_STATE = """
+create temp table scratch (); listen news; declare held cursor with hold for select 1; prepare mine as select 1;
+select pg_advisory_lock_shared(4242); set app.tenant = 'acme'; set time zone 'Asia/Tokyo'; set search_path = acme;
+set role pg_monitor
+"""
+SETTINGS = {
+    "defaults": {},
+    "max age": {"CONN_MAX_AGE": 600},
+    "no max age": {"CONN_MAX_AGE": None, "TIME_ZONE": "Europe/Oslo"},
+    "role": {"OPTIONS": {"assume_role": "pg_database_owner", "isolation_level": 3}},
+    "prepared": {"OPTIONS": {"server_side_binding": True, "prepare_threshold": 0}},
+    "pool": {"OPTIONS": {"pool": {"min_size": 1}}},
+}
+
+
+@pytest.fixture
+def shop(app, pg_url, request):
+    with closing(DjangoShop(app, pg_url, **SETTINGS[getattr(request, "param", "defaults")])) as shop:
+        shop.sql("grant all on all tables in schema public to pg_database_owner")
+        yield shop
+        connection.close()
+        connection.close_pool()
+
+
+def declare(shop, kind, body, **options):
+    async def in_thread():
+        return await sync_to_async(body)()
+
+    in_thread.__name__ = body.__name__
+    return shop.task(atomic=kind == "atomic", **{"retry": 1} | options)(in_thread if kind == "async" else body)
+
+
+def pid_task(shop):
+    return shop.task(atomic=False, retry=1)(lambda: shop.execute(PID)[0][0])
+
+
+def result(task):
+    return task.enqueue().result(WAIT_SECONDS)
+
+
+def is_connected(shop, pid):
+    return bool(shop.sql(f"select from pg_stat_activity where pid = {pid}"))
+
+
+@pytest.mark.parametrize("kind", ["plain", "atomic", "async"])
+@pytest.mark.parametrize("shop", SETTINGS, indirect=True)
+def test_job_gets_a_used_connection_with_a_clean_session(shop, app, kind):
+    def look_and_leave_state():
+        driver = connection.cursor().connection
+        seen = [shop.execute(PID)[0][0], *shop.execute(STATE)[0], driver.isolation_level, driver.deferrable]
+        driver.execute(LEAVE_STATE, prepare=False)
+        driver.adapters.register_loader("int8", TextLoader)
+        if kind != "atomic":
+            driver.deferrable = True
+        return seen
+
+    task = declare(shop, kind, look_and_leave_state)
+    with app.worker(slots=1):
+        first, *later = seen = [result(task) for _ in range(6)]
+
+    assert [state for _, *state in later] == [first[1:]] * 5
+    assert len({pid for pid, *_ in seen}) < len(seen)
+
+
+def test_lock_ends_with_its_job(shop, app):
+    task = shop.task(atomic=False)(lambda: shop.execute("select pg_advisory_lock(7)") and None)
+    with app.worker():
+        result(task)
+        assert shop.sql("select pg_try_advisory_lock(7)") == [(True,)]
+
+
+def test_each_job_gets_what_connection_created_sets_up(shop, app):
+    def set_up(connection, **_signal):
+        connection.cursor().execute("set app.region = 'north'")
+
+    task = shop.task(atomic=False)(lambda: shop.execute(f"{PID}, current_setting('app.region')")[0])
+    connection_created.connect(set_up)
+    with app.worker(slots=1):
+        assert [result(task)[1] for _ in range(3)] == ["north"] * 3
+    connection_created.disconnect(set_up)
+
+
+@pytest.mark.parametrize("shop", ["max age"], indirect=True)
+def test_changed_parameters_get_a_new_connection_in_place_of_the_old_one(shop, app):
+    @shop.task(atomic=False)
+    def visit(name: str) -> tuple[int, str]:
+        connection.settings_dict["OPTIONS"] = {"application_name": name}
+        return shop.execute(f"{PID}, current_setting('application_name')")[0]
+
+    with app.worker(slots=1):
+        (old, first), (_, second) = (visit.enqueue(name).result(WAIT_SECONDS) for name in "ab")
+        until(lambda: not is_connected(shop, old))
+
+    assert (first, second) == ("a", "b")
+
+
+def test_idle_worker_keeps_no_connection(shop, app):
+    task = pid_task(shop)
+    with app.worker():
+        pid = result(task)
+        until(lambda: not is_connected(shop, pid))
+
+
+@pytest.mark.parametrize("shop", ["no max age"], indirect=True)
+def test_stopped_worker_keeps_no_connection(shop, app):
+    task = pid_task(shop)
+    with app.worker():
+        pid = result(task)
+        assert is_connected(shop, pid)
+    until(lambda: not is_connected(shop, pid))
+
+
+@pytest.mark.parametrize("shop", ["no max age"], indirect=True)
+def test_connection_that_the_server_has_ended_costs_no_attempt(shop, app):
+    task = pid_task(shop)
+    with app.worker(slots=1):
+        pid = result(task)
+        shop.sql(f"select pg_terminate_backend({pid}, 30000)")
+        assert result(task) != pid
+
+
+@pytest.mark.parametrize("shop", ["no max age"], indirect=True)
+def test_code_outside_jobs_and_forked_children_get_no_spare(shop, app):
+    task = pid_task(shop)
+
+    @shop.task(atomic=False, retry=1)
+    def fork(spare: int) -> int:
+        if not (child := os.fork()):
+            try:
+                os._exit(shop.execute(PID)[0][0] == spare)
+            finally:
+                os._exit(2)
+        return os.waitpid(child, 0)[1]
+
+    with app.worker(slots=1):
+        pid = result(task)
+        assert shop.execute(PID)[0][0] != pid
+        assert (fork.enqueue(pid).result(WAIT_SECONDS), result(task)) == (0, pid)
+
+
+def test_transaction_that_a_job_leaves_open_is_not_continued(shop, app):
+    @shop.task(atomic=False)
+    def forget() -> None:
+        shop.execute("begin")
+        shop.write("forgotten")
+
+    @shop.task()
+    def pay() -> None:
+        shop.write("payment")
+
+    with app.worker(slots=1):
+        result(forget)
+        result(pay)
+
+    assert shop.entries() == ["payment"]
+
+
+def test_cursor_of_an_earlier_job_cannot_abort_a_transaction(shop, app):
+    cursors = []
+
+    @shop.task()
+    def read() -> None:
+        cursors.append(connection.chunked_cursor())
+        cursors[0].execute("select 1")
+
+    @shop.task(retry=1)
+    def pay() -> None:
+        cursors.pop().close()  # As the collection of an unfinished `iterator()` does.
+        shop.write("payment")
+
+    with app.worker(slots=1):
+        result(read)
+        result(pay)
+
+    assert shop.entries() == ["payment"]
+
+
+@pytest.mark.parametrize("reply", [b"COMMIT", b"UNLISTEN"])
+def test_lost_reply_to_a_commit_or_a_reset_repeats_nothing(app, pg_url, reply):
+    with PostgresProxy(pg_url) as proxy, closing(DjangoShop(app, proxy.url)) as shop:
+        task = shop.task(retry=1)(lambda: shop.write("payment"))
+        trap = proxy.trap("backend", 2, containing=reply)
+        with app.worker(slots=1):
+            for _ in range(3):
+                result(task)
+
+        assert (trap.sprung.is_set(), shop.entries()) == (True, ["payment"] * 3)
+
+
+def test_async_job_leaves_a_read_only_primary(shop, app, pg_url):
+    def pay():
+        shop.write("payment")
+
+    task = declare(shop, "async", pay, retry=Retry(1, first="200ms", outage=10))
+    with app.worker(slots=1):
+        with address_of_old_primary(pg_url):
+            job = task.enqueue()
+            until(lambda: job.attempts)
+        job.result(WAIT_SECONDS)
+
+    assert shop.entries() == ["payment"]
