@@ -6,7 +6,8 @@ import pytest
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import Column, Engine, Integer, MetaData, NullPool, Table, create_engine, event, text
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import InvalidRequestError, OperationalError
+from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from relet.introspection.sqlalchemy import (
@@ -21,10 +22,13 @@ from relet.introspection.sqlalchemy import (
     expire_pool,
     flask_engine,
     has_listener,
+    keep_default_overflow,
+    listen_to_new_session,
     pool_limit,
     replace_execution_options,
     replace_pool,
     replace_registry,
+    run_on_driver,
     unwatch_close,
     watch_close,
     with_own_pool,
@@ -211,3 +215,42 @@ def test_close_is_noticed_before_the_session_discards_its_transaction():
     session.close()
 
     assert seen == [True]
+
+
+def test_default_pool_keeps_its_overflow_within_the_same_limit(tmp_path):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db", pool_timeout=0)
+    connections = [engine.connect() for _ in range(7)]
+    keep_default_overflow(connections[0])
+    connections += [engine.connect() for _ in range(8)]
+    with pytest.raises(PoolTimeout):
+        engine.connect()
+    for connection in connections:
+        connection.close()
+
+    assert (engine.pool.checkedin(), engine.pool.checkedout(), pool_limit(engine)) == (15, 0, 15)
+    engine.dispose()
+
+
+def test_statement_on_the_driver_skips_the_listeners_but_raises_sqlalchemys_errors():
+    engine = create_engine("sqlite://")
+    seen = []
+    event.listen(engine, "before_cursor_execute", lambda *_: seen.append("statement"))
+    event.listen(engine, "handle_error", lambda _: seen.append("error"))
+    with engine.connect() as connection:
+        assert run_on_driver(connection, "select :b, :a, :b", {"a": 1, "b": 2})[0] == [(2, 1, 2)]
+        with pytest.raises(OperationalError, match="no such table"):
+            run_on_driver(connection, "select * from missing", {})
+
+    assert seen == ["error"]
+    engine.dispose()
+
+
+def test_listener_of_a_new_session_comes_last_and_hears_no_other_session():
+    sessions = sessionmaker()
+    calls = []
+    event.listen(sessions, "before_commit", lambda _: calls.append("application"))
+    listen_to_new_session(session := sessions(), "before_commit", lambda _: calls.append("relet"))
+    session.commit()
+    sessions().commit()
+
+    assert calls == ["application", "relet", "application"]

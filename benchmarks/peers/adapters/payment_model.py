@@ -8,7 +8,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 CONCURRENCY = 10
 """The jobs that a worker runs at once, which is the default of Relet."""
 
-engine = create_engine(os.environ["BENCH_URL"].replace("postgresql:", "postgresql+psycopg:"), pool_size=CONCURRENCY + 1)
+engine = create_engine(os.environ["BENCH_URL"].replace("postgresql:", "postgresql+psycopg:"))
 
 
 class Base(DeclarativeBase):

@@ -72,7 +72,7 @@ class RunSession(WatchedConnection):
             is_busy = (
                 driver.is_in_transaction() if self._is_asyncpg else driver.info.transaction_status == _LIBPQ_ACTIVE
             )
-            return is_busy and not self._transaction.is_committed
+            return is_busy and not (self._transaction.is_committed or self._transaction.may_be_aborted)
         return False
 
     @property
