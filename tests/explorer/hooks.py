@@ -50,6 +50,7 @@ class Hooks:
         wrap(DeadlineConnection, "wait", self._wait)
         wrap(Wire, "__init__", self._open_wire)
         wrap(Wire, "execute", self._execute)
+        wrap(Wire, "defer", self._defer)
         wrap(Wire, "stream", self._stream)
         wrap(Wire, "execute_together", self._execute_together)
         wrap(Wire, "command", self._command)
@@ -98,6 +99,13 @@ class Hooks:
         has_inside = bool(_LOCKS_OR_WRITES.search(statement.sql))
         with self._step(wire.connection, _name_of(statement), has_inside=has_inside) as pauses_inside:
             return original(wire, _with_pause_point(statement) if pauses_inside else _untimed(statement), values)
+
+    def _defer(self, _original: Method, wire: Wire, statements: Any) -> None:
+        """Make a deferred statement a step of its own, because other connections can act in the middle of a pipeline."""
+        if len(statements) == 1:
+            wire.execute(*statements[0])
+        elif statements:
+            wire.execute_together(statements, autocommit=False)
 
     def _stream(self, original: Method, wire: Wire, statement: Prepared, *args: Any) -> Any:
         with self._step(wire.connection, _name_of(statement), has_inside=True):

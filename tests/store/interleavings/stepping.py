@@ -126,9 +126,10 @@ class Stepper:
         def transaction(*args: Any) -> Iterator[Any]:
             self._step("begin")
             with begin(*args) as tx:
-                for name in ("all", "run", "many", "each", "execute"):
+                for name in ("all", "run", "counts", "each", "execute"):
                     if hasattr(tx, name):
                         setattr(tx, name, self._stepping(getattr(tx, name)))
+                tx.many = tx.counts  # Other connections can also act between the statements of one round trip.
                 if hasattr(tx, "together"):
                     tx.together = partial(self._one_by_one, tx)
                 yield tx

@@ -65,9 +65,12 @@ class _Tx:
         self._db.step(name)
         return self._inner.run(name, **params)
 
-    def many(self, name: str, rows: Sequence[Params]) -> list[int]:
+    def many(self, name: str, rows: Sequence[Params]) -> None:
+        self.counts(name, rows)  # Take the locks now, so that the competing action can meet them.
+
+    def counts(self, name: str, rows: Sequence[Params]) -> list[int]:
         self._db.step(name)
-        return self._inner.many(name, rows)
+        return self._inner.counts(name, rows)
 
     def each(self, name: str, rows: Sequence[Params]) -> list[Row]:
         self._db.step(name)

@@ -37,7 +37,7 @@ class Tx(Protocol):
     """
 
     cipher: Cipher | None
-    """The cipher, if any, with which `all`, `run`, `many` and `each` encrypt parameters and decrypt result rows."""
+    """The cipher, if any, with which the methods below encrypt parameters and decrypt result rows."""
 
     def all(self, name: str, **params: Any) -> list[Row]:
         """Run one statement and fetch its rows."""
@@ -47,11 +47,18 @@ class Tx(Protocol):
         """Run one statement and return the number of rows that it wrote."""
         ...
 
-    def many(self, name: str, rows: Sequence[Params]) -> list[int]:
-        """Run a statement once for each set of parameters in `rows`, in order, and return each execution's row count.
+    def many(self, name: str, rows: Sequence[Params]) -> None:
+        """Run a statement once for each set of parameters in `rows`, in order, without waiting for an answer.
 
-        This takes one round trip if the engine supports that. Some statements are written to process all of `rows` in
-        one execution, and then only one count is returned.
+        PostgreSQL gets it together with the transaction's next statement, or just before the commit. Its locks are
+        taken and its errors are raised only then.
+        """
+        ...
+
+    def counts(self, name: str, rows: Sequence[Params]) -> list[int]:
+        """Run a statement like `many`, but at once, and return the number of rows that each execution wrote.
+
+        Some statements are written to process all of `rows` in one execution, and then only one count is returned.
         """
         ...
 

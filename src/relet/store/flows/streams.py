@@ -27,7 +27,7 @@ class StreamMethods(StoreMethods):
     def save_stream(self, session_id: bytes, lines: Sequence[LogLine]) -> int:
         """Save rows of one run, unless it has lost its job. Return the number of the last row that was there before."""
         with self._db.write() as tx:
-            tx.all("session_lock_shared", session_id=session_id)
+            tx.many("session_lock_shared", [{"session_id": session_id}])
             ((stored,),) = tx.all("stream_last_row", job_id=lines[0].job_id, epoch=lines[0].epoch)
             if missing := [{**line._asdict(), "session_id": session_id} for line in lines if line.n > stored]:
                 tx.many("run_log_add", missing)

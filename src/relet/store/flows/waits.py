@@ -135,7 +135,7 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
             f"The wait for {row.label} cannot be skipped. Skipping makes a wait time out, but this one has no "
             f"timeout. Nothing was changed. Emit the event {row.event!r} instead."
         )
-    if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
+    if not any(tx.counts("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
         raise Refused(f"The step {row.label} has already ended, so it cannot be skipped. Nothing was changed.")
     return row
 
@@ -146,7 +146,7 @@ def extend_waits(tx: Tx, job_ids: Sequence[bytes], until: int) -> int:
     Each flow still wakes at its old timeout, and is then suspended again.
     """
     waits = sorted(tx.each("wait_open", [{"job_id": job_id} for job_id in job_ids]))
-    changed = tx.many("wait_extend", [step_key_params(wait) | {"due_at": until} for wait in waits])
+    changed = tx.counts("wait_extend", [step_key_params(wait) | {"due_at": until} for wait in waits])
     return len({wait[0] for wait, count in zip(waits, changed, strict=True) if count})
 
 

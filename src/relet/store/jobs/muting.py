@@ -94,7 +94,7 @@ def _reopen(tx: Tx, muted: MutedRow) -> int:
     """Mark the dead letters that this mute has resolved automatically as unresolved again. Return how many changed."""
     causes = group_by_cause(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=MAX_DEAD_EXAMINED))
     jobs = [job_id for cause in causes if _is_muted_by(cause, muted) for job_id in cause.jobs]
-    return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0
+    return sum(tx.counts("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0
 
 
 def _resolve_selected(causes: Sequence[tuple[Cause, MutedRow]], tx: Tx, selection: Selection) -> int:
@@ -109,6 +109,6 @@ def _resolve_selected(causes: Sequence[tuple[Cause, MutedRow]], tx: Tx, selectio
 def _resolve(tx: Tx, cause: Cause, by: str, notes: str) -> int:
     """Resolve all dead letters in this group of similar failures, and return their number."""
     resolution = {"by": storable(by), "notes": storable(f"muted: {notes}" if notes else "muted")}
-    count = sum(tx.many("muted_resolve", [{"job_id": job_id, **resolution} for job_id in sorted(cause.jobs)]))
+    count = sum(tx.counts("muted_resolve", [{"job_id": job_id, **resolution} for job_id in sorted(cause.jobs)]))
     tx.run("muted_count", cause=cause.key, done=count, at=cause.last_at)
     return count

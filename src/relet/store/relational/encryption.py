@@ -168,7 +168,7 @@ def _rotate(tx: Tx, cipher: Cipher, table: Table, stale: Sequence[_Value]) -> li
         rows = [
             {**value.row, "old": value.stored, "new": column.map_secret(value.stored, reencrypt)} for value in values
         ]
-        written = tx.many(f"rotate_{table.name}_{column.name}", rows) if rows else []
+        written = tx.counts(f"rotate_{table.name}_{column.name}", rows) if rows else []
         rotated += [value for value, count in zip(values, written, strict=True) if count]
     return rotated
 

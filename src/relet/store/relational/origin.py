@@ -63,7 +63,7 @@ class OriginMethods(StoreMethods):
         with self._db.write() as tx:
             tx.run("origin_forget_restore")
             waits = [step_key_params(wait) | {"by": by} for wait in sorted(tx.all("restored_waits"))]
-            return sum(tx.many("step_skip", waits)) if waits else 0
+            return sum(tx.counts("step_skip", waits)) if waits else 0
 
     def record_database(self) -> None:
         """Record PostgreSQL's id of the database, so that a copy which uses it as a template is recognized."""
