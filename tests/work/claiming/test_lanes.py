@@ -112,6 +112,14 @@ def test_slow_polls_make_the_worker_skip_ahead_to_the_end_of_an_empty_queue() ->
     assert [lane.after for lane in lanes.next(300 * MS).lanes] == [10, 20, 1_000_000, 30]
 
 
+def test_worker_continues_behind_skipped_jobs_that_have_become_claimable() -> None:
+    lanes = Lanes({"a": 1})
+    record_claim(lanes, lanes.next(0), took=3 * MS)
+    record_claim(lanes, lanes.next(10), took=3 * MS, now=10, ends=[START, START, 1_000, START])
+    record_claim(lanes, lanes.next(SECOND), claim(1, queue="a"), limit=1, took=3 * MS, now=SECOND)
+    assert Lane("a", -1, 1) in lanes.next(SECOND).lanes
+
+
 def test_worker_spends_at_most_five_percent_of_its_time_rescanning_queues() -> None:
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), claim(1, queue="a"), limit=1, took=300 * MS)

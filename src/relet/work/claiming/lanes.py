@@ -357,6 +357,9 @@ class Lanes:
         if self._expensive:
             if claims:
                 self._has_tenants = bool([claim for claim in claims if claim.flags & _FAIR])
+            if plan.full and reached is not None and not self._has_tenants:
+                # More jobs may follow in the part that was skipped, for example if the queue was paused then.
+                self._after.pop(reached, None)
             self._advance_positions(plan.lanes, claims, reached, ends, limited_queues)
         else:
             self._after.clear()
