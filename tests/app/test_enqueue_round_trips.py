@@ -11,8 +11,10 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import Session
 
 from relet import App, Limit
+from relet.errors import ResultTimeout
 from tests.app.test_transactions_postgres import driver_url
-from tests.support.proxy import PostgresProxy
+from tests.app.work import work_off
+from tests.support.proxy import FRONTEND, PostgresProxy
 
 Enqueue = Callable[[int], object]
 ONE = (1, 1)
@@ -77,6 +79,44 @@ def test_enqueue_outside_a_transaction_takes_one_database_round_trip(
     proxy: PostgresProxy, kinds: dict[str, Enqueue]
 ) -> None:
     assert traffic_by_kind(proxy, kinds) == dict.fromkeys(kinds, ONE)
+
+
+def test_enqueue_that_depends_on_stored_jobs_takes_the_expected_round_trips(app: App, proxy: PostgresProxy) -> None:
+    def work(n: int) -> None: ...
+
+    plain = app.task(name="plain")(work)
+    debounced = app.task(name="debounced", unique="same", debounce="1h")(work)
+    debounced.enqueue(0)
+    kinds = {
+        "order": app.task(name="ordered", order="key:{n}")(work).enqueue,
+        "debounce": debounced.enqueue,
+        "after": plain.options(after=[plain.enqueue(0)]).enqueue,
+    }
+
+    found = {kind: traffic_of(proxy, enqueue)[0] for kind, enqueue in kinds.items()}
+
+    assert found == {"order": 7, "debounce": 12, "after": 19}
+
+
+def test_result_reads_the_whole_job_once(app: App, proxy: PostgresProxy, monkeypatch: pytest.MonkeyPatch) -> None:
+    @app.task(name="double")
+    def double(n: int) -> int:
+        return 2 * n
+
+    first = double.enqueue(1)
+    work_off(app)
+    first.result()
+    job = double.enqueue(2)
+    monkeypatch.setattr(type(job), "_with_reason", lambda _job, error: error)
+    whole_read = proxy.trap(FRONTEND, containing=b"insight_job")
+    with pytest.raises(ResultTimeout, match=r"\(double\) did not finish within 10ms: it is ready"):
+        job.result("10ms")
+    assert not whole_read.sprung.is_set()
+
+    proxy.restore()
+    work_off(app)
+    assert traffic_of(proxy, lambda _n: job.result()) == (2, 2)
+    assert job.result() == 4
 
 
 def test_ordinary_enqueue_in_a_psycopg_transaction_takes_one_round_trip(

@@ -30,7 +30,15 @@ _TIMEOUT_VALUE = re.compile(rb"(_timeout(?: = '?|', '))\d+")
 _WRITING_FUNCTION = re.compile(rb"enqueue_single|lock_unique_keys")
 _LOCKS_OR_WRITES = re.compile(rb"insert|update|delete|share|" + _WRITING_FUNCTION.pattern)
 _APPLICATION_TABLE = re.compile(r"\s*(\w+) .*?\b(jobs_outbox|jobs_receipt|ledger)\b")
-_NOT_STEPS = ("catalog_objects", "health_schema", "enqueue_single_exists", "select", "savepoint", "release")
+_NOT_STEPS = (
+    "commit_async",
+    "catalog_objects",
+    "health_schema",
+    "enqueue_single_exists",
+    "select",
+    "savepoint",
+    "release",
+)
 """The statements that run only when a connection is new, or that no other connection can notice."""
 
 

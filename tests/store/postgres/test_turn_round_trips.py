@@ -8,11 +8,14 @@ import pytest
 from relet.job.job import Claim, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.job.steps import StepState
 from relet.rules.limits.limits import QueueRule
+from relet.store.port.flows import StepRecord
 from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import compose_turn
-from tests.store.helpers import Worker, decide, new, put, put_new
+from tests.store.contract.test_conditional_writes import step
+from tests.store.helpers import Worker, decide, new, news, put, put_new
 from tests.support.proxy import PostgresProxy
 
 pytestmark = pytest.mark.slow
@@ -84,10 +87,10 @@ def test_saving_results_and_claiming_jobs_takes_the_expected_number_of_round_tri
         "unique": (1, 1),
         "log lines": (1, 3),
         "progress": (1, 2),
-        "usage": (10, 18),
+        "usage": (7, 18),
         "keyed limit": (6, 7),
         "keyed limit, log lines": (6, 9),
-        "retry": (8, 17),
+        "retry": (5, 17),
         "queue limit, log lines": (1, 4),
     }
 
@@ -107,11 +110,32 @@ def test_job_that_uses_ctx_transaction_takes_five_round_trips(worker: Worker, pr
     assert [traffic(nothing), traffic(logs)] == [(5, 21), (5, 24)]
 
 
+@pytest.mark.parametrize("tenant", [None, "ann"])
+def test_enqueuing_a_flows_children_takes_the_same_traffic_for_any_number(
+    worker: Worker, proxy: PostgresProxy, tenant: str | None
+):
+    put_new(worker.store)
+    claim = worker.take()
+    record = StepRecord(claim.epoch, step(claim.job_id, StepState.DONE, "1"))
+
+    def traffic(count: int) -> Traffic:
+        for _ in range(2):
+            proxy.forget()
+            worker.store.record_steps(worker.id, [record], news(count, options=Options(fair=tenant)))
+        return proxy.traffic()
+
+    assert traffic(3) == traffic(60)
+
+
 def test_polling_for_many_results_takes_one_statement(worker: Worker, proxy: PostgresProxy):
     job_ids = put(worker.store, *(new() for _ in range(50)))
     insights = worker.store.insights
-    # The ended job is then read once, in a transaction, because its begin notices a former primary.
-    for read, expected in ((lambda: insights.ended_among(job_ids), 1), (lambda: insights.job(job_ids[0]), 3)):
+    # `job` reads in a transaction, because its begin notices a former primary.
+    for read, expected in (
+        (lambda: insights.ended_among(job_ids), 1),
+        (lambda: insights.awaited_job(job_ids[0]), 1),
+        (lambda: insights.job(job_ids[0]), 3),
+    ):
         read()
         proxy.forget()
         read()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from relet.errors import Contended, StoreUnavailable
+from relet.errors import Contended, OutcomeUnknown, StoreUnavailable, Unconfirmed
 from relet.runtime.clock import SECOND, Clock, jitter, pause
 from relet.store.db.call_timer import current_timer
 from relet.store.db.db_connection import DbConnection, Deadlocked, Overtaken, Row, Tx
@@ -122,6 +122,24 @@ class StoreMethods:
         """Run one write statement in its own transaction, and return the number of rows written."""
         with self._db.write() as tx:
             return tx.run(statement, **params)
+
+    @retry_transient
+    def _write_repeatable(self, statement: str, /, **params: Any) -> None:
+        """Run one write statement that does no harm if it runs twice, in one round trip instead of three."""
+        began = self.real_clock.steady()
+        try:
+            with self._db.single_write() as tx:
+                tx.run(statement, **params)
+        except OutcomeUnknown as error:
+            if isinstance(error, Unconfirmed) or _was_slow(self.real_clock, began):
+                raise
+            self._write_one(statement, **params)
+
+    def _relax_durability(self, tx: Tx) -> None:
+        """Declare that this transaction's writes need not survive a crash.
+
+        An engine may override this to commit faster.
+        """
 
 
 class Reconnecting:

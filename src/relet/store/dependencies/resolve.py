@@ -6,7 +6,8 @@ each parent:
 - An unfinished parent gets a flag, so that it updates its children when it ends.
 - A finished parent's outcome is copied to the dependency's row in the table `edge`.
 
-This module also repairs broken dependencies.
+An enqueue does not wait for this work to reach the disk. If a crash undoes it, the job is unresolved again, and a worker
+repeats it. This module also repairs broken dependencies.
 
 Jobs with the same order key, such as `account:7`, form a "line" and run one at a time. The first job is the "head". An
 enqueue does not start the head. It only writes an "arrival", which is a row that lists the order keys of the new jobs.
@@ -103,7 +104,7 @@ class DependencyMethods(StoreMethods):
         return found
 
     def _resolve_once(self, limit: int) -> tuple[int, bool]:
-        attempts = self._write_batch("new waiting jobs", _resolve_new_jobs, limit)
+        attempts = self._write_batch("new waiting jobs", self._resolve_selected, limit)
         busy = set[bytes]().union(*(result.busy_parents for result in attempts))
         # Each update below gets its own transaction, so that its row locks are released before the next update starts.
         if not attempts or attempts[-1].has_marked_slots:
@@ -116,6 +117,10 @@ class DependencyMethods(StoreMethods):
         found = sum(result.found for result in attempts)
         return min(limit, max(found, arrived)), bool(busy) or any(result.has_late_jobs for result in attempts)
 
+    def _resolve_selected(self, tx: Tx, selection: Selection) -> _ResolveResult:
+        self._relax_durability(tx)
+        return _resolve_new_jobs(tx, selection)
+
     def _start_order_keys(self, limit: int) -> int:
         def by_order_key() -> int:
             return sum(self._write_batch("new order keys", start_selected_lines, limit))
@@ -124,6 +129,7 @@ class DependencyMethods(StoreMethods):
 
     def _start_arrivals(self, limit: int) -> int:
         with self._db.write() as tx:
+            self._relax_durability(tx)
             return start_arrivals(tx, limit)
 
     def continue_fan_out(self) -> bool:

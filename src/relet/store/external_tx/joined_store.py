@@ -55,7 +55,7 @@ class _JoinedConnection:
     def write(self) -> AbstractContextManager[_JoinedConnection]:
         return nullcontext(self)
 
-    read = single_read = write
+    read = single_read = single_write = write
 
     def all(self, name: str, **params: Any) -> list[Row]:
         return self.each(name, [params])

@@ -169,12 +169,6 @@ class RunStatsMethods(StoreMethods):
         rows = [row._asdict() | {"queue": row.name, "oldest_us": us} for row, us in zip(queues, ages, strict=True)]
         tx.many("depth_put", rows)
 
-    def _relax_durability(self, tx: Tx) -> None:
-        """Declare that this transaction's writes need not survive a crash.
-
-        An engine may override this to commit faster.
-        """
-
 
 _Rows = dict[tuple[str, str], list[int]]
 
