@@ -1,0 +1,62 @@
+"""Save the child jobs of an async flow's concurrent branches in shared transactions."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from relet.errors import ReletError
+from relet.job.job import NewBatch, NewJob
+from relet.store.port.flows import StepRecord
+
+if TYPE_CHECKING:
+    from relet.work.flows.recorder import Recorder
+
+MAX_CHILDREN_PER_WRITE = 100
+
+
+class _Child(msgspec.Struct, eq=False):
+    record: StepRecord
+    job: NewJob
+    batch: NewBatch
+    is_saved: bool = False
+
+
+class ChildWriter:
+    """Writes one group of child jobs at a time. The children that arrive meanwhile form the next group.
+
+    Separate writes could not overlap either, because each locks the flow's claim.
+    """
+
+    def __init__(self, flow: Recorder) -> None:
+        self._flow = flow
+        self._lock = asyncio.Lock()
+        self._waiting: list[_Child] = []
+
+    async def save(self, record: StepRecord, job: NewJob, batch: NewBatch) -> None:
+        """Enqueue a child job together with its step. Raises the same errors as `Recorder.save_separately`."""
+        child = _Child(record, job, batch)
+        if job.options.unique is None:  # The lock of a unique key could hold up the whole group.
+            self._waiting.append(child)
+            async with self._lock:
+                if child in self._waiting:
+                    await self._write_next_group()
+        if not child.is_saved:
+            await self._write([child])
+
+    async def _write_next_group(self) -> None:
+        group = self._waiting[:MAX_CHILDREN_PER_WRITE]
+        del self._waiting[:MAX_CHILDREN_PER_WRITE]
+        # After a refusal, each branch repeats its own write, so that only the right one gets the error.
+        with suppress(ReletError):
+            await self._write(group)
+
+    async def _write(self, group: list[_Child]) -> None:
+        await self._flow.save_separately(
+            [child.record for child in group], [child.job for child in group], [child.batch for child in group]
+        )
+        for child in group:
+            child.is_saved = True
