@@ -10,11 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from benchmarks.core import CORE_BENCHMARKS, Measurement
-from benchmarks.fair_share import measure_fair_share
 from benchmarks.flows import measure_flows
-from benchmarks.keyed_limits import measure_keyed_limits
-from benchmarks.order import measure_order
-from benchmarks.queue_limits import measure_queue_limits
 from benchmarks.remote import measure_remote_worker
 from benchmarks.report import PAGE_TABLES, conditions, engine_table, format_row, target_table
 from benchmarks.supervisor import measure_supervisor
@@ -23,10 +19,6 @@ from benchmarks.web import measure_dashboard, measure_web_load
 from tests.support.pages import add_tables_flag, save_tables
 
 BENCHMARKS = CORE_BENCHMARKS | {
-    "limits": measure_queue_limits,
-    "gates": measure_keyed_limits,
-    "shares": measure_fair_share,
-    "order": measure_order,
     "flows": measure_flows,
     "pages": measure_dashboard,
     "web": measure_web_load,

@@ -244,15 +244,12 @@ def measure_latency(testbed: Testbed, scale: int) -> Iterator[Measurement]:
         testbed.engine, "idle worker's memory", psutil.Process(process.pid).memory_info().rss / 2**20, "MB RSS"
     )
     waits = start_latencies(testbed, process, 50 * scale)
-    quick = start_latencies(testbed, testbed.worker(url, claims="quick"), 50 * scale)
     url = testbed.new_store()
     with testbed.open_store(url) as producer_store, testbed.open_store(url) as worker_store:
         raw_waits = [seconds * 1000 for seconds in raw.start_latencies(producer_store, worker_store, len(waits))]
     for name, quantile in (("p50", 0.5), ("p99", 0.99)):
         latency, raw_latency = (values[int(len(values) * quantile) - 1] for values in (waits, raw_waits))
         yield Measurement(testbed.engine, f"start on an idle system, {name}", latency, "ms", latency / raw_latency)
-    latency, usual = map(statistics.median, (quick, waits))
-    yield Measurement(testbed.engine, "start with quick claims, p50", latency, "ms", latency / usual, "durable claims")
 
 
 def measure_idle_statements(testbed: Testbed, _scale: int) -> Iterator[Measurement]:

@@ -21,24 +21,12 @@ class TableRow(NamedTuple):
 
     measurement_name: str
     label: str
-    as_ratio: bool = False
-    """If True, the row shows the ratio to the baseline instead of the absolute value."""
 
 
-PAGE_GROUPS = ("enqueue", "latency", "backlog", "limits", "gates", "shares", "order", "pages", "remote")
+PAGE_GROUPS = ("enqueue", "latency", "pages", "remote")
 """The benchmark groups from which the manual's tables take their rows."""
 
 PAGE_TABLES = {
-    "features": (
-        TableRow("turn of 10, concurrency", "queue with `concurrency`", as_ratio=True),
-        TableRow("turn of 10, rate", "queue with `rate`", as_ratio=True),
-        TableRow("turn of 10, one key, with waiting jobs", "`Limit` with one key", as_ratio=True),
-        TableRow("turn of 10, 100 keys, with waiting jobs", "`Limit` with 100 keys", as_ratio=True),
-        TableRow("turn of 100, 100 tenants", "`fair_by` with 100 tenants", as_ratio=True),
-        TableRow("CPU time per job with an order key", "order keys", as_ratio=True),
-        TableRow("claim of 100, 1,000,000 waiting", "a backlog of a million jobs", as_ratio=True),
-        TableRow("start with quick claims, p50", '`claims = "quick"`', as_ratio=True),
-    ),
     "others": (
         TableRow("enqueue, 64 threads", "single enqueues from 64 threads"),
         TableRow("idle worker", "processor time of an idle worker"),
@@ -118,14 +106,10 @@ def engine_table(results: Sequence[Measurement], lines_to_show: Sequence[TableRo
     by_key = {(result.engine, result.name): result for result in results}
     lines = ["| | SQLite | PostgreSQL |", "|---|---|---|"]
     for line in lines_to_show:
-        cells = [_format_cell(by_key.get((engine, line.measurement_name)), line) for engine in ("sqlite", "postgres")]
+        cells = [_format_cell(by_key.get((engine, line.measurement_name))) for engine in ("sqlite", "postgres")]
         lines.append(f"| {line.label} | {' | '.join(cells)} |")
     return "\n".join(lines)
 
 
-def _format_cell(measurement: Measurement | None, line: TableRow) -> str:
-    if measurement is None:
-        return ""
-    return (
-        f"{measurement.ratio or 0:.2f}" if line.as_ratio else f"{format_number(measurement.value)} {measurement.unit}"
-    )
+def _format_cell(measurement: Measurement | None) -> str:
+    return "" if measurement is None else f"{format_number(measurement.value)} {measurement.unit}"

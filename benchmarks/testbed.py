@@ -47,7 +47,7 @@ class Testbed:
         if self.server is None:
             url = f"sqlite:///{self.home / f'bench{self.store_count}.db'}"
         else:
-            url = self.server.url(self.server.create_database())
+            url = self.server.url(self.server.create_database(self.server.template("migrated", bring_up_to_date)))
         bring_up_to_date(url)
         return url
 

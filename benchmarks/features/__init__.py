@@ -1,0 +1,1 @@
+"""The benchmark of what each feature and each interface costs."""
