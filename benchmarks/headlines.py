@@ -10,7 +10,7 @@ from tests.support.pages import FIGURES, README, between_marks, table_rows
 def headlines() -> str:
     """Return the README's table, and the sentence about the disk on which it was measured."""
     atomic_rate = table_rows(FIGURES, "ratios")[ROWS["atomic"].title][0].removesuffix(" jobs/s")
-    (flush_time,) = re.findall(r"flushed to disk, which takes ([\d.]+ ms)", FIGURES.read_text("utf-8"))
+    flush_time, *_ = re.findall(r"flushed to disk, which takes ([\d.]+ ms)", FIGURES.read_text("utf-8"))
     lines = [
         "| | Each job | Jobs a second from a backlog | Single enqueues a second | Median time until a job starts |",
         "|---|---|---|---|---|",
