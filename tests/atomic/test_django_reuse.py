@@ -5,11 +5,12 @@ from contextlib import closing
 
 import pytest
 from asgiref.sync import sync_to_async
-from django.db import connection
+from django.db import connection, transaction
 from django.db.backends.signals import connection_created
 from psycopg.types.string import TextLoader
 
 from relet import Retry
+from relet.errors import JobFailed
 from tests.atomic.orms import DjangoShop
 from tests.atomic.test_switchovers import address_of_old_primary
 from tests.support.proxy import PostgresProxy
@@ -226,3 +227,43 @@ def test_async_job_leaves_a_read_only_primary(shop, app, pg_url):
         job.result(WAIT_SECONDS)
 
     assert shop.entries() == ["payment"]
+
+
+def rows_in_a_block():
+    with transaction.atomic():
+        yield from range(3)
+
+
+@pytest.mark.parametrize("kind", ["plain", "atomic"])
+@pytest.mark.parametrize("leak", ["generator", "error"])
+def test_block_that_a_job_leaves_open_swallows_no_later_write(app, shop, kind, leak):
+    shop.sql("create table notes (text text)")
+
+    def careless():
+        if leak == "error":
+            transaction.atomic().__enter__()
+            raise ValueError("before the exit")
+        cycle = [rows_in_a_block()]
+        cycle.append(cycle)
+        next(cycle[0])
+        shop.execute("insert into notes values ('lost') returning 1")
+
+    def careful():
+        shop.execute("insert into notes values ('kept') returning 1")
+
+    first, second = declare(shop, kind, careless), declare(shop, "plain", careful)
+    with app.worker(slots=1):
+        with pytest.raises(JobFailed, match="before the exit" if leak == "error" else "has ended inside an atomic"):
+            result(first)
+        result(second)
+        assert [text for (text,) in shop.sql("select text from notes")] == ["kept"]
+
+
+def test_job_that_only_reads_in_a_block_that_it_leaves_open_succeeds(app, shop):
+    def read():
+        transaction.atomic().__enter__()
+        return shop.execute("select 7")[0][0]
+
+    task = declare(shop, "plain", read)
+    with app.worker(slots=1):
+        assert result(task) == 7
