@@ -16,7 +16,7 @@ def save_client_state(connection: Any) -> Callable[[], None]:
 
     That function also forgets the prepared statements, so its caller must deallocate them.
     """
-    fields: dict[str, Any] = dict(vars(connection))
+    fields: dict[str, Any] = connection.__dict__.copy()
     containers = {
         name: copy(fields[name])
         for name in ("_notice_handlers", "_notify_handlers", "_notifies_backlog")

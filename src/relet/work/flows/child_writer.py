@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -12,10 +12,8 @@ from relet.errors import ReletError
 from relet.job.job import NewBatch, NewJob
 from relet.store.port.flows import StepRecord
 
-if TYPE_CHECKING:
-    from relet.work.flows.recorder import Recorder
-
 MAX_CHILDREN_PER_WRITE = 100
+Save = Callable[[list[StepRecord], list[NewJob], list[NewBatch]], Awaitable[object]]
 
 
 class _Child(msgspec.Struct, eq=False):
@@ -31,8 +29,8 @@ class ChildWriter:
     Separate writes could not overlap either, because each locks the flow's claim.
     """
 
-    def __init__(self, flow: Recorder) -> None:
-        self._flow = flow
+    def __init__(self, save: Save) -> None:
+        self._save = save
         self._lock = asyncio.Lock()
         self._waiting: list[_Child] = []
 
@@ -55,7 +53,7 @@ class ChildWriter:
             await self._write(group)
 
     async def _write(self, group: list[_Child]) -> None:
-        await self._flow.save_separately(
+        await self._save(
             [child.record for child in group], [child.job for child in group], [child.batch for child in group]
         )
         for child in group:
