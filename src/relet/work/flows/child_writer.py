@@ -13,7 +13,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.store.port.flows import StepRecord
 
 MAX_CHILDREN_PER_WRITE = 100
-Save = Callable[[list[StepRecord], list[NewJob], list[NewBatch]], Awaitable[object]]
+SaveSteps = Callable[[list[StepRecord], list[NewJob], list[NewBatch]], Awaitable[object]]
 
 
 class _Child(msgspec.Struct, eq=False):
@@ -29,8 +29,8 @@ class ChildWriter:
     Separate writes could not overlap either, because each locks the flow's claim.
     """
 
-    def __init__(self, save: Save) -> None:
-        self._save = save
+    def __init__(self, save_steps: SaveSteps) -> None:
+        self._save_steps = save_steps
         self._lock = asyncio.Lock()
         self._waiting: list[_Child] = []
 
@@ -53,7 +53,7 @@ class ChildWriter:
             await self._write(group)
 
     async def _write(self, group: list[_Child]) -> None:
-        await self._save(
+        await self._save_steps(
             [child.record for child in group], [child.job for child in group], [child.batch for child in group]
         )
         for child in group:
