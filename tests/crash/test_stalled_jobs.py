@@ -26,8 +26,8 @@ def app_on_the_store(harness: Harness):
     stalling_tasks.app.close()
 
 
-def start_worker(harness: Harness):
-    return harness.command("worker", "-A", "tests.crash.stalling_tasks:app", slots="30").ready()
+def start_worker(harness: Harness, **settings: str):
+    return harness.command("worker", "-A", "tests.crash.stalling_tasks:app", slots="30", **settings).ready()
 
 
 def pages_of(harness: Harness, job) -> list[int]:
@@ -61,7 +61,7 @@ def test_import_that_reports_progress_outlives_its_stall_timeout_five_times(harn
 
 def test_hung_import_is_retried_from_its_checkpoint(harness: Harness):
     jobs = [task.enqueue(harness.marks_path, 8, 5) for task in IMPORTS]
-    worker = start_worker(harness)
+    worker = start_worker(harness, cancel_grace="5s")  # A child must report its stack before it is killed.
 
     for job in jobs:
         assert harness.ended(job).state == "succeeded"

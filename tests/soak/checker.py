@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Any, NamedTuple
 
 from relet.store.jobs.recovery import TOO_MANY_SUSPICIONS
@@ -52,6 +51,8 @@ class End(NamedTuple):
     ended_at: int | None
     key: str = ""
     reason: str = ""
+    is_rerun: bool = False
+    """Whether the job may be accepted while another job with its key runs, and then waits for that job."""
 
 
 class Fault(NamedTuple):
@@ -111,7 +112,7 @@ def check_history(history: History) -> Verdict:
         *_superseded(history, runs),
         *_not_returned(history, runs),
         *_miscounted(history),
-        *_keys_twice(history),
+        *_keys_twice(history, runs),
         *_invented(history),
         *(f"job {run.job} was handed two idempotency keys" for run in history.runs if run.key != run.job),
     ]
@@ -217,17 +218,20 @@ def _own_loss(end: End, history: History) -> int:
     return history.counts.get("store_restarts", 0) if end.task == "pay" else 0
 
 
-def _keys_twice(history: History) -> Iterable[str]:
-    """Check invariant I8: of two jobs with the same unique key, the first finished before the second was accepted."""
-    spans: dict[str, list[End]] = defaultdict(list)
-    for end in history.ends.values():
-        if end.key:
-            spans[end.key].append(end)
-    for key, ends in spans.items():
-        ends.sort(key=lambda end: end.created_at)
-        for one, other in pairwise(ends):
-            if one.ended_at is None or one.ended_at > other.created_at:
-                yield f"jobs {one.job} and {other.job} held key {key!r} at once (I8)"
+def _keys_twice(history: History, runs: Mapping[str, Sequence[Run]]) -> Iterable[str]:
+    """Check invariant I8: of two jobs with the same unique key, the first finished before the second was accepted.
+
+    A rerun may be accepted earlier, but must not begin earlier.
+    """
+    holders: dict[str, End] = {}
+    for end in sorted(history.ends.values(), key=lambda end: end.created_at):
+        if not end.key or (end.is_rerun and not runs.get(end.job)):
+            continue
+        held_from = min(run.at for run in runs[end.job]) if end.is_rerun else end.created_at
+        before = holders.get(end.key)
+        if before and (before.ended_at is None or before.ended_at > held_from):
+            yield f"jobs {before.job} and {end.job} held key {end.key!r} at once (I8)"
+        holders[end.key] = end
 
 
 def _invented(history: History) -> Iterable[str]:

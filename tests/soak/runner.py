@@ -202,7 +202,8 @@ def _ends(database: RawDatabase) -> dict[str, End]:
     for job_id, task, state, epoch, attempt, crashes, created, ended, options, reason in database.rows(_ENDS):
         job, given = str(UUID(bytes=job_id)), cast("dict[str, str]", json.loads(options or "{}"))
         name = task.rpartition(".")[2]
-        ends[job] = End(job, name, state, epoch, attempt, crashes, created, ended, given.get("unique", ""), reason)
+        key, is_rerun = given.get("unique", ""), "rerun" in given
+        ends[job] = End(job, name, state, epoch, attempt, crashes, created, ended, key, reason, is_rerun)
     for place in ("scheduled", "ready", "running"):
         columns = "j.id, j.task, p.epoch, p.attempt, p.crashes, j.created_at"
         sql = f"select {columns} from relet.job j join relet.{place} p on p.job_id = j.id"

@@ -33,6 +33,21 @@ def test_checker_finds_no_violation_in_a_valid_job_history() -> None:
     assert (verdict.figures["jobs"], verdict.figures["repeated_runs"], verdict.figures["lost"]) == (1, 1, 0)
 
 
+def history_with_rerun(began_at: int) -> History:
+    """Build a history in which job "b" was accepted as a rerun while job "a" ran."""
+    rerun = End("b", "keyed", "succeeded", 1, 0, 0, 500, 2000, "k", is_rerun=True)
+    return history(
+        ends={"a": GOOD._replace(key="k"), "b": rerun},
+        asked=2,
+        runs=[*history().runs, *(Run(word, "b", 1, began_at, 1, "b") for word in ("began", "returned"))],
+    )
+
+
+def test_checker_allows_a_rerun_that_begins_after_the_holder_of_its_key() -> None:
+    verdict = check_history(history_with_rerun(began_at=901))
+    assert verdict.holds, verdict.violations
+
+
 POISON = End("p", "poison", "dead", 1, 0, 3, 100, 900, reason="poison")
 PLANTED: dict[str, tuple[History, str]] = {
     "an acknowledged job is nowhere": (history(ends={}), "lost"),
@@ -56,6 +71,7 @@ PLANTED: dict[str, tuple[History, str]] = {
         history(ends={"a": GOOD._replace(key="k"), "b": GOOD._replace(job="b", created_at=500, key="k")}),
         "held key 'k' at once",
     ),
+    "a rerun began too early": (history_with_rerun(began_at=899), "held key 'k' at once"),
     "an unrequested job": (history(ends={"a": GOOD, "b": GOOD._replace(job="b")}), "never acknowledged"),
     "two keys for one job": (history(runs=[*history().runs, Run("began", "a", 2, 9, 1, "x")]), "two idempotency keys"),
     "a complaint": (history(complaints=["something is left"]), "something is left"),
