@@ -55,6 +55,14 @@ def random_program(seed):
     return steps(0, ANYWHERE + OUTSIDE_TRANSACTION_BLOCKS)
 
 
+async def exit_with_error(block, error):
+    """Leave a block while the error is being handled, as `async with` does. The calling greenlet's handler is not seen."""
+    try:
+        raise error
+    except ERRORS:
+        await block.__aexit__(type(error), error, None)
+
+
 class Interpreter:
     """Runs one program. Its rows and jobs have names that begin with `prefix`."""
 
@@ -211,7 +219,7 @@ class SessionInterpreter(Interpreter):
         try:
             yield
         except ERRORS as error:
-            self.shop.wait(block.__aexit__(type(error), error, None))
+            self.shop.wait(exit_with_error(block, error))
             raise
         self.shop.wait(block.__aexit__(None, None, None))
 
