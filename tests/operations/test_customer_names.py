@@ -76,3 +76,19 @@ def test_list_by_tenant_shows_the_costs_of_each_tenant_with_the_highest_first(ap
     t.run_until_idle()
     listed = [(tenant.value, tenant.costs[0].amount) for tenant in app.customers.list("tenant")]
     assert listed == [("globex", Decimal("0.5")), ("acme", Decimal("0.25"))]
+
+
+@pytest.mark.parametrize(
+    "act",
+    [
+        lambda app, customer: app.customers.pause(customer).jobs,
+        lambda app, customer: app.customers.erase(customer).jobs,
+        lambda app, customer: app.jobs.cancel(customer=customer),
+    ],
+    ids=["pause", "erase", "cancel"],
+)
+def test_action_refuses_an_id_that_is_stored_escaped_and_names_its_stored_form(app: App, act):
+    charges(app, "CORP\\ann")
+    with pytest.raises(UsageError, match=r"stores this customer's id as CORP\\x5cann,"):
+        act(app, "CORP\\ann")
+    assert act(app, "CORP\\x5cann") == 1

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from relet.errors import UsageError
 from relet.job.job import encode_options
+from relet.job.keys import as_stored
 from relet.job.state import State
 from relet.operations.matching import JobQuery, build_matcher, required_text, scan_jobs
 from relet.operations.operation import Invocation
@@ -27,12 +28,14 @@ def refuse_guess(call: Invocation, query: JobQuery, states: Sequence[State]) -> 
     """Raise UsageError if the query names a customer, and a job in these states has that id only in an argument."""
     searched = [term.value for clause in parse_search(query.search or "") for term in clause if term.field == CUSTOMER]
     for customer in filter(None, (query.customer, *searched)):
+        _refuse_unescaped(customer)
         for row, name in _lookalikes(call, replace(query, search=None), customer, states):
             raise _refusal(row.task, name, f"the filter --arg {name}=ID (in Python, args={{{name!r}: …}})")
 
 
 def refuse_guess_for_hold(call: Invocation, customer: str) -> None:
     """Raise UsageError if a pause or a throttle would miss jobs that have the customer's id only in an argument."""
+    _refuse_unescaped(customer)
     holds = {hold.name for hold in call.store.insights.holds()}
     queued = _lookalikes(call, JobQuery(), customer, [state for state in State if not state.ended])
     for task, name in chain(((row.task, name) for row, name in queued), _undeclared_tasks(call)):
@@ -42,11 +45,20 @@ def refuse_guess_for_hold(call: Invocation, customer: str) -> None:
 
 def refuse_guess_for_erasure(call: Invocation, customer: str) -> None:
     """Raise UsageError if an erasure would miss a schedule or a job that has the customer's id only in an argument."""
+    _refuse_unescaped(customer)
     for schedule in (row.definition for row in call.store.insights.schedules("schedule")):
         if name := _lookalike_argument(call, schedule.task, schedule.args, encode_options(schedule.options), customer):
             raise _refusal(f"{schedule.task}, which the schedule {schedule.name} creates,", name, _by_field(name))
     for row, name in _lookalikes(call, JobQuery(), customer, list(State)):
         raise _refusal(row.task, name, _by_field(name))
+
+
+def _refuse_unescaped(customer: str) -> None:
+    if (stored := as_stored(customer)) != customer:
+        raise UsageError(
+            f"Relet stores this customer's id as {stored}, so the request would miss its jobs. Nothing was changed. "
+            "Repeat it with that id."
+        )
 
 
 def _by_field(argument: str) -> str:
