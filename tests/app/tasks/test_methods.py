@@ -49,11 +49,12 @@ def test_another_class_is_refused(declare: Any) -> None:
 
 
 @pytest.mark.parametrize("declare", OF_INSTANCE.values(), ids=list(OF_INSTANCE))
-def test_another_instance_replaces_the_first_with_a_warning(declare: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_another_instance_is_refused(declare: Any) -> None:
     app = App()
-    first, second = declare(app, Charge()), declare(app, Charge())
-    assert app.tasks[first.name] is second
-    assert caplog.text.count("name=") == 1
+    first = declare(app, Charge())
+    with pytest.raises(DefinitionError, match=r"two tasks.*name="):
+        declare(app, Charge())
+    assert app.tasks[first.name] is first
 
 
 @pytest.mark.parametrize("declare", ALL.values(), ids=list(ALL))
