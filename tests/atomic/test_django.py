@@ -90,21 +90,23 @@ def test_task_inside_a_hooks_transaction_is_refused(site):
     assert site.entries() == []
 
 
-def test_write_that_escapes_the_jobs_transaction_is_warned_of_once(site, t, caplog):
-    @site.app.task
+def test_write_that_escapes_the_jobs_transaction_is_refused(site, t):
+    @site.app.task(retry=1)
     def escape(ctx: Context, statement: str) -> None:
         with ctx.transaction():
             site.execute(statement)
-        site.execute("DELETE FROM entry")
 
-    escape.enqueue("SELECT 1")
-    t.run_until_idle()
-    assert "ctx.transaction()" not in caplog.text
+    @site.app.task
+    def write_afterwards(ctx: Context) -> None:
+        with ctx.transaction():
+            site.execute("SELECT 1")
+        site.execute("INSERT INTO entry VALUES ('outside')")
 
-    for _ in range(2):
-        escape.enqueue("INSERT INTO entry VALUES ('payment')")
+    refused = escape.enqueue("INSERT INTO entry VALUES ('payment')")
+    write_afterwards.enqueue()
     t.run_until_idle()
-    assert caplog.text.count("writes through Django inside ctx.transaction()") == 1
+    assert "writes through Django inside ctx.transaction()" in site.app.dead.get(refused.id).error
+    assert site.entries() == ["outside"]
     # Once a process has run a flow, every connection has the wrapper that watches flows.
     assert {wrapper.__module__ for wrapper in connection.execute_wrappers} <= {"relet.work.flows.orm_writes"}
 
