@@ -326,9 +326,10 @@ def test_embedded_test_worker_gets_the_tasks_while_it_runs(shop):
     assert "only drains" not in output
 
 
-@pytest.mark.parametrize(
-    ("command", "warning"), [(["worker", "-P", "solo"], "only drains broker_url"), (["beat"], "would run twice")]
-)
-def test_own_worker_and_beat_warn_that_relet_has_replaced_them(shop, command, warning):
-    with shop.folder().running("-m", "celery", "-A", "shop", *command):
-        until(lambda: warning in (shop.path / "0.log").read_text())
+def test_own_worker_warns_that_relet_has_replaced_it(shop):
+    with shop.folder().running("-m", "celery", "-A", "shop", "worker", "-P", "solo"):
+        until(lambda: "only drains broker_url" in (shop.path / "0.log").read_text())
+
+
+def test_own_beat_refuses_to_start(shop):
+    assert "would run twice" in shop.folder().python("-m", "celery", "-A", "shop", "beat", status=1)
