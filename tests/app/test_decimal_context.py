@@ -1,88 +1,72 @@
-"""Test that jobs inherit no context variables, and that a worker warns if this changes how `decimal` computes."""
+"""Jobs compute with `decimal` as the application has set it up at import."""
 
-import decimal
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from relet import App
-from relet.work.style import ProcessingWorker
 from tests.contrib.programs import Folder
 from tests.support.sqlite import put_database
-from tests.support.waiting import WAIT_SECONDS
 
-WARNING = "getcontext() and DefaultContext differ in"
+pytestmark = pytest.mark.slow
+
+COMPUTE = """
+def compute(where):
+    print(where, decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")), 1 / decimal.Decimal(3), flush=True)
+    decimal.getcontext().prec = 4
+"""
+APP = """
+from relet import App
+
+app = App()
+
+@app.task
+def in_thread():
+    compute("thread")
+
+@app.task
+async def on_loop():
+    compute("loop")
+
+@app.task(executor="process")
+def in_child():
+    compute("child")
+
+def enqueue():
+    app.enqueue_many(task.call() for task in (in_thread, on_loop, in_child) for _ in range(2))
+"""
 CELERY_APP = """
-import decimal
 from relet.contrib.celery import Celery
 
-decimal.getcontext().rounding = decimal.ROUND_HALF_UP
 app = Celery("shop", broker="memory://", backend="relet")
 
 @app.task
 def cents():
-    print("rounded to", decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")))
+    compute("celery")
+
+enqueue = cents.delay
 """
 
 
-@pytest.fixture
-def app(tmp_path: Path) -> Iterator[App]:
-    put_database(tmp_path / "jobs.db")
-    with App(f"sqlite:///{tmp_path}/jobs.db") as app:
-        yield app
-
-
-def cents() -> str:
-    return str(decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")))
+def run_jobs(path: Path, setup: str, app: str) -> str:
+    put_database(path / "jobs.db")
+    (path / "shop.py").write_text(f"import decimal\n{setup}\n{COMPUTE}{app}")
+    folder = Folder(path, RELET_URL=f"sqlite:///{path}/jobs.db")
+    folder.python("-c", "import shop; shop.enqueue()")
+    return folder.python("-m", "relet", "worker", "-A", "shop", "--burst", "--slots", "1")
 
 
 @pytest.mark.parametrize(
-    ("change", "names"),
+    "setup",
     [
-        ({"rounding": decimal.ROUND_HALF_UP}, "rounding"),
-        ({"prec": 6, "traps": [decimal.FloatOperation]}, "prec and traps"),
+        "decimal.getcontext().rounding = decimal.ROUND_HALF_UP; decimal.getcontext().prec = 6",
+        "decimal.getcontext().prec = 6; decimal.DefaultContext.rounding = decimal.ROUND_HALF_UP",
     ],
+    ids=["own context", "default context"],
 )
-def test_worker_warns_of_a_context_that_jobs_lack(
-    app: App, caplog: pytest.LogCaptureFixture, change: dict[str, Any], names: str
-) -> None:
-    task = app.task(cents)
-    with decimal.localcontext(**change), app.worker():
-        assert task.enqueue().result(WAIT_SECONDS) == "2.66"
-    assert caplog.text.count(f"{WARNING} {names}.") == 1
+def test_every_job_starts_with_the_settings_of_the_import(tmp_path: Path, setup: str) -> None:
+    output = run_jobs(tmp_path, setup, APP)
+    assert [output.count(f"{where} 2.67 0.333333\n") for where in ("thread", "loop", "child")] == [2, 2, 2]
 
 
-def test_following_the_advice_ends_the_warning_and_reaches_the_jobs(
-    app: App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    task = app.task(cents)
-    with decimal.localcontext(rounding=decimal.ROUND_HALF_UP):
-        monkeypatch.setattr(decimal.DefaultContext, "rounding", decimal.ROUND_HALF_UP)
-        assert cents() == "2.67"  # This also sets flags in the context, which must not count as a change.
-        with app.worker():
-            assert task.enqueue().result(WAIT_SECONDS) == "2.67"
-    assert WARNING not in caplog.text
-
-
-def test_class_based_worker_warns_too(app: App, caplog: pytest.LogCaptureFixture) -> None:
-    class Orders(ProcessingWorker):
-        def process_job(self, job: object) -> None: ...
-
-    with decimal.localcontext(prec=6):
-        Orders(app)
-    assert WARNING in caplog.text
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("native_task", ["", "@app.relet.task\ndef native(): ..."], ids=["only Celery", "mixed"])
-def test_celery_task_keeps_the_context_and_only_a_native_task_warns(app: App, tmp_path: Path, native_task: str) -> None:
-    (tmp_path / "shop.py").write_text(CELERY_APP + native_task)
-    folder = Folder(tmp_path, RELET_URL=app.url)
-    folder.python("-c", "import shop; shop.cents.delay()")
-
-    output = folder.python("-m", "relet", "worker", "-A", "shop", "--burst")
-
-    assert "rounded to 2.67" in output
-    assert (WARNING in output) == bool(native_task)
+def test_celery_task_keeps_the_context_of_its_import(tmp_path: Path) -> None:
+    assert "celery 2.67 " in run_jobs(tmp_path, "decimal.getcontext().rounding = decimal.ROUND_HALF_UP", CELERY_APP)

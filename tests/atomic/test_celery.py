@@ -10,6 +10,7 @@ from celery import chain, chord
 
 from relet import App
 from relet.contrib.celery import Celery
+from relet.errors import DefinitionError
 from tests.atomic.orms import SqlalchemyShop
 from tests.contrib.programs import Folder
 from tests.docs.pages import ROOT
@@ -59,17 +60,16 @@ def test_direct_and_eager_calls_have_a_transaction_but_no_receipt(tasks):
     assert (tasks.shop.entries(), tasks.shop.count("jobs_receipt")) == (["direct", "eager"], 0)
 
 
-def test_attribute_means_nothing_in_an_app_without_a_database(app, caplog):
-    celery = Celery("older", relet=app, set_as_current=False)
+def test_atomic_task_is_refused_in_an_app_without_a_database(app):
+    celery = Celery("no database", relet=app, set_as_current=False)
 
     @celery.task(atomic=True, shared=False)
     def task():
         return 7
 
-    celery.relet_adapter.declare_tasks()
-
-    assert (task(), task.acks_late) == (7, False)
-    assert "is not atomic despite its attribute" in caplog.text
+    for use in (celery.relet_adapter.declare_tasks, task):
+        with pytest.raises(DefinitionError, match="the app has no database"):
+            use()
 
 
 @pytest.mark.slow

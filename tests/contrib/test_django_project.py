@@ -320,21 +320,19 @@ print([routine.rule.tz for routine in app._declared_schedules.values()], app.sch
 
 
 @pytest.mark.parametrize("project", ["sqlite"], indirect=True)
-def test_django_warns_about_a_cron_schedule_that_has_no_time_zone(project: Project) -> None:
+def test_cron_rule_without_a_time_zone_is_refused_unless_the_site_uses_utc(project: Project) -> None:
     project.add("shop/tasks.py", ROUTINES)
+    assert "['UTC', 'Asia/Tokyo', 'UTC']" in project.shell(PRINT_ZONES)
+
     project.add("mysite/settings.py", 'TIME_ZONE = "America/New_York"')
-    output = project.shell(PRINT_ZONES)
-    assert re.search(r"relet.W005.* TIME_ZONE: nightly\.\n", output)
-    assert "ReletWarning: A schedule's cron rule has no time zone" in output
-    assert "['UTC', 'Asia/Tokyo', 'UTC']" in output
+    assert "The cron rule of nightly has no time zone" in project.manage("check", status=1)
 
     project.add("mysite/settings.py", 'RELET = {"cron_tz": TIME_ZONE}')
     output = project.shell(PRINT_ZONES)
-    assert "no time zone" not in output
     assert re.search(r"\['America/New_York', 'Asia/Tokyo', 'UTC'\] .*America/New_York", output)
 
     project.add("mysite/settings.py", 'RELET = {"cron_tz": "New York"}')
-    assert "(relet.E001) settings.RELET has an invalid 'cron_tz'" in project.manage("check", status=1)
+    assert "settings.RELET has an invalid 'cron_tz'" in project.manage("check", status=1)
 
 
 CHECK_POOLS = """

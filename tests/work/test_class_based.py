@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from relet import App, Limit
-from relet.errors import DefinitionError, JobFailed, ReletWarning, UsageError
+from relet.errors import DefinitionError, JobFailed, UsageError
 from relet.work.style import ProcessingJob, ProcessingWorker
 from tests.support.units import SECOND
 from tests.work.conftest import Sandbox
@@ -127,12 +127,13 @@ def test_job_can_have_both_an_option_and_a_data_field_with_the_same_name(sandbox
         calls.enqueue(order=7)
 
 
-def test_enqueue_warns_when_a_job_option_is_passed_as_job_data(sandbox: Sandbox, app: App) -> None:
+def test_enqueue_refuses_a_keyword_that_could_be_an_option(sandbox: Sandbox, app: App) -> None:
     worker = Orders(app, lock_dir=str(sandbox.folder / "locks"))
-    with pytest.warns(ReletWarning, match=r"\.options\(unique=…\)\.enqueue") as said:
-        job = worker.enqueue(order_id=7, unique="order:7")
-    assert said[0].filename == __file__
-    assert job.info().args["data"] == {"order_id": 7, "unique": "order:7"}
+    with pytest.raises(UsageError, match=r"\.options\(delay=…\)\.enqueue"):
+        worker.enqueue(order_id=7, delay="1h")
+    assert app.jobs.list() == []
+    assert worker.options().enqueue(delay="1h").info().args["data"] == {"delay": "1h"}
+    assert worker.enqueue(order=7, customer=3).info().args["data"] == {"order": 7, "customer": 3}
 
 
 @pytest.mark.parametrize(

@@ -77,7 +77,7 @@ def make_atomic(task: Any) -> None:
 def check_atomic(bridge: Bridge, task: Any) -> None:
     """Prepare a task for a worker. Raises DefinitionError if its option `atomic` is invalid."""
     make_atomic(task)  # `task_annotations` may have set the attribute.
-    if "relet_function" in vars(task) and is_atomic_attribute(task.name, task.atomic, bridge.app._databases):
+    if "relet_function" in vars(task) and is_atomic_attribute(task.atomic):
         checked_database(task.name, task.atomic, bridge.app._databases, is_async=is_async(task.relet_function))
         task.acks_late = task.reject_on_worker_lost = True
         intercept_replace(task, _refuse_replace)
@@ -85,7 +85,7 @@ def check_atomic(bridge: Bridge, task: Any) -> None:
 
 def _call(task: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     app = task.app.relet
-    if not (app._databases and is_atomic_attribute(task.name, task.atomic, app._databases)):
+    if not is_atomic_attribute(task.atomic):
         return function(*args, **kwargs)
     database = checked_database(task.name, task.atomic, app._databases, is_async=False)
     call = CURRENT_RUN.get(None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 from django.core import checks
@@ -15,10 +15,6 @@ from relet.store.sqlite.driver import has_wal_reset_bug
 DEFAULT_POOL_SIZE = 4
 """The default `min_size` of psycopg's pool, which is also its `max_size` unless that is given."""
 
-CRON_ZONE_HINT = (
-    'Set RELET = {"cron_tz": TIME_ZONE} to use the zone of the site, or {"cron_tz": "UTC"} to keep UTC. '
-    "A single rule can also name its zone with tz=."
-)
 _SEPARATE_FILE_HINT = (
     'RELET = {"url": "sqlite:///jobs.db"} stores jobs in a separate file, outside of your transactions.'
 )
@@ -77,14 +73,3 @@ def check_pools(slots: int) -> Iterator[checks.CheckMessage]:
                 f'Set the pool\'s "max_size" to at least {slots}, or set RELET = {{"slots": {size}}}.',
                 id="relet.W004",
             )
-
-
-def check_cron_zones(routines: Collection[str]) -> Iterator[checks.CheckMessage]:
-    """Warn that the cron schedules of these periodic tasks use UTC, although the Django site uses another time zone."""
-    if routines:
-        yield checks.Warning(
-            "The cron rules of these routines have no time zone, so they run in UTC and not in TIME_ZONE: "
-            f"{', '.join(sorted(routines))}.",
-            CRON_ZONE_HINT,
-            id="relet.W005",
-        )
