@@ -5,7 +5,6 @@ from types import TracebackType
 
 from relet.introspection import frames
 from relet.introspection.frames import (
-    caller_stacklevel,
     empty_frame,
     file_of,
     is_frame_of,
@@ -17,11 +16,6 @@ from relet.introspection.frames import (
 def defined_in(module, expression):
     """Return a function that evaluates an expression as if it belonged to another module."""
     return eval(f"lambda: {expression}", {**vars(frames), "__name__": module})  # noqa: S307  the text is a constant
-
-
-def test_stacklevel_skips_frameworks():
-    assert caller_stacklevel() == 1
-    assert defined_in("django.db", "caller_stacklevel()")() == 2
 
 
 def test_generator_is_recognized_only_in_a_thread_pool():

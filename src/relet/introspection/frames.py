@@ -13,7 +13,6 @@ from types import CodeType, FrameType, FunctionType, TracebackType
 MAIN_MODULES = ("__main__", "__mp_main__")
 """The names of the main module, in its own process and in a child that runs it again."""
 
-_FRAMEWORKS = ("relet", "django", "django_tasks")
 _THREAD_POOL_PACKAGES = ("anyio", "asgiref", "concurrent", "threading")
 
 
@@ -32,12 +31,6 @@ def stack_from(top: FrameType) -> Iterator[FrameType]:
 
 def is_frame_of(frame: FrameType, function: Callable[..., object]) -> bool:
     return frame.f_code is function.__code__
-
-
-def caller_stacklevel() -> int:
-    """Return the `stacklevel` for `warnings.warn` that points at the user's code, skipping Relet's and Django's frames."""
-    packages = map(package_of, stack_from(sys._getframe(1)))
-    return next((level for level, package in enumerate(packages, 1) if package not in _FRAMEWORKS), 1)
 
 
 def is_called_by_pooled_generator(*, through: str) -> bool:
