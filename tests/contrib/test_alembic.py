@@ -34,6 +34,17 @@ from tests.support.shared_database import SharedDatabase, database  # noqa: F401
 postgres_only = pytest.mark.parametrize("database", ["postgres"], indirect=True)
 sqlite_only = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 EXAMPLES = {block.file: block.text for block in blocks_of(ROOT / "docs/how-to/web-apps.md") if block.file}
+EXAMPLES["migrations_env.py"] = """
+from alembic import context
+from shop import Base, engine
+
+from relet.contrib.alembic import include_name
+
+with engine.connect() as connection:
+    context.configure(connection=connection, target_metadata=Base.metadata, include_name=include_name)
+    with context.begin_transaction():
+        context.run_migrations()
+"""
 
 
 def models(*tables: str) -> MetaData:
@@ -84,7 +95,7 @@ def test_list_of_relet_table_names_matches_the_tables_in_a_migrated_database(dat
 
 
 @pytest.mark.slow
-def test_migrating_with_the_documented_env_py_does_not_delete_any_jobs(
+def test_migrating_with_the_include_name_filter_does_not_delete_any_jobs(
     database: SharedDatabase, tmp_path: Path
 ) -> None:
     database.enqueue(3)
