@@ -124,7 +124,7 @@ def declare_import(app: App, pages: int, error: Exception = BUG, **options):
         attempts.append(ctx.attempt)
         page = ctx.last_checkpoint(int, default=0)
         ctx.checkpoint(min(page + 1, pages))
-        raise error
+        raise error.with_traceback(None)  # It would otherwise grow with each attempt.
 
     return import_pages, attempts
 
