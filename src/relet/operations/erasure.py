@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from relet.errors import UsageError
+from relet.errors import Refused, UsageError
 from relet.formats.envelope import key_of
 from relet.formats.redact import redact
 from relet.job.job import options_of
@@ -80,6 +80,11 @@ def erase(call: Invocation, params: EraseCustomer) -> Erasure:
     Unfinished jobs are cancelled first. Repeat the request until it is `done`, and read `left` for what remains.
     """
     _check(params)
+    if call.store.insights.has_move_record():
+        raise Refused(
+            "A move has not finished, and may still bring jobs of this customer, so nothing was erased. Repeat this when "
+            "relet move has ended."
+        )
     if params.field == CUSTOMER:
         refuse_guess_for_erasure(call, params.value)
     schedules = _schedules_of(call, params)

@@ -62,6 +62,11 @@ def rotate(call: Invocation, params: RotateKeys) -> KeyReport:
             "No encryption keys are configured, so nothing was rotated. "
             "Set RELET_KEYS to the new key, followed by the old ones."
         )
+    if call.store.insights.has_move_record():
+        raise Refused(
+            "A move has not finished, and would still bring values with the old key, so nothing was rotated. Repeat this "
+            "when relet move has ended."
+        )
     if not params.force and (without := _workers_without(call, keys.current)):
         raise Refused(
             f"The new encryption key {keys.current} is unknown to live workers ({', '.join(without[:5])}). They could "
