@@ -256,6 +256,19 @@ def test_pause_is_refused_before_an_undeclared_task_has_a_job(app, t):
         app.customers.pause(7)
 
 
+def test_pause_is_refused_while_a_schedule_lacks_the_customer_that_its_task_declares(tmp_path):
+    def sync(customer_id: int) -> None: ...
+
+    with App(f"sqlite:///{tmp_path}/jobs.db") as before, App(before.url) as after:
+        before.schedules.upsert("nightly-7", before.task(sync).call(7), every="1d")
+        declared = after.task(customer="{customer_id}")(sync)
+        with pytest.raises(UsageError, match=r"schedule nightly-7 creates.*does not guess"):
+            after.customers.pause(7)
+
+        after.schedules.upsert("nightly-7", declared.call(7), every="1d")
+        after.customers.pause(7)
+
+
 def test_pause_accepts_a_task_that_takes_the_id_and_inherits_the_customer(app, t):
     @app.task
     def sync(customer_id: int) -> None: ...

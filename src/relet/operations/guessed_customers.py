@@ -35,16 +35,16 @@ def refuse_guess_for_hold(call: Invocation, customer: str) -> None:
     """Raise UsageError if a pause or a throttle would miss jobs that have the customer's id only in an argument."""
     holds = {hold.name for hold in call.store.insights.holds()}
     queued = _lookalikes(call, JobQuery(), customer, [state for state in State if not state.ended])
-    for task, name in chain(((row.task, name) for row, name in queued), _undeclared_tasks(call)):
+    jobs = ((row.task, name) for row, name in queued)
+    for task, name in chain(jobs, _lookalike_schedules(call, customer), _undeclared_tasks(call)):
         if holds.isdisjoint((*hold_names(ARGS + name, customer), *hold_names(CUSTOMER, customer))):
             raise _refusal(task, name, _by_field(name))
 
 
 def refuse_guess_for_erasure(call: Invocation, customer: str) -> None:
     """Raise UsageError if an erasure would miss a schedule or a job that has the customer's id only in an argument."""
-    for schedule in (row.definition for row in call.store.insights.schedules("schedule")):
-        if name := _lookalike_argument(call, schedule.task, schedule.args, encode_options(schedule.options), customer):
-            raise _refusal(f"{schedule.task}, which the schedule {schedule.name} creates,", name, _by_field(name))
+    for task, name in _lookalike_schedules(call, customer):
+        raise _refusal(task, name, _by_field(name))
     for row, name in _lookalikes(call, JobQuery(), customer, list(State)):
         raise _refusal(row.task, name, _by_field(name))
 
@@ -57,6 +57,13 @@ def _lookalike_argument(call: Invocation, task_name: str, args: str, options: st
     name, value = guessed_customer(args, options)
     task = call.app.tasks.get(task_name) if value == customer else None
     return name if value == customer and (task is None or task._spec.fair_by is not False) else ""
+
+
+def _lookalike_schedules(call: Invocation, customer: str) -> Iterator[tuple[str, str]]:
+    """Describe the task of each schedule without a customer that has this id in an argument, and name the argument."""
+    for schedule in (row.definition for row in call.store.insights.schedules("schedule")):
+        if name := _lookalike_argument(call, schedule.task, schedule.args, encode_options(schedule.options), customer):
+            yield f"{schedule.task}, which the schedule {schedule.name} creates,", name
 
 
 def _lookalikes(
