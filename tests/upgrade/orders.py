@@ -2,14 +2,16 @@
 
 It runs under the last release too. With `DECLARES_CUSTOMERS`, it is the code after the changelog's steps.
 
-`produce` places orders until its standard input ends, and emits the events that it reads there.
+`produce` places orders for the customers in the file `customers` until its standard input ends, and emits the events
+that it reads there.
 """
 
 import os
 import select
 import sys
 from dataclasses import dataclass
-from itertools import count, cycle
+from itertools import count
+from pathlib import Path
 
 from celery import Celery, chord
 
@@ -24,7 +26,7 @@ ITEM_CUSTOMER = {"customer" if DECLARES_CUSTOMERS else "fair_by": "{entries.cust
 
 
 def record(effect: str, order_id: str) -> None:
-    with open("ledger", "a") as ledger:
+    with Path("ledger").open("a") as ledger:
         ledger.write(f"{effect} {order_id} {os.environ['DEPLOY']}\n")
 
 
@@ -104,7 +106,7 @@ def note(effect: str, order_id: str) -> str:
 @celery.task(name="await_bank", bind=True, max_retries=None)
 def await_bank(self, deploy: str) -> None:
     """Keep a countdown, a chain and a chord unfinished until a later deploy has replaced this one."""
-    if not os.path.exists(f"{deploy}.ended"):
+    if not Path(f"{deploy}.ended").exists():
         raise self.retry(countdown=1)
 
 
@@ -113,14 +115,16 @@ def close_books(results: list[str], deploy: str) -> None:
     record("+".join(results), deploy)
 
 
-def produce(*customers: str) -> None:
+def produce() -> None:
     deploy = os.environ["DEPLOY"]
     chord([note.si("count", deploy), await_bank.si(deploy) | note.si("settle", deploy)])(close_books.s(deploy))
-    for number, customer_id in zip(count(), cycle(customers)):
+    for number in count():
         if select.select([sys.stdin], [], [], 0.5)[0]:
             if not (line := sys.stdin.buffer.raw.readline()):
                 break
             emit(*line.decode().split())
+        customers = Path("customers").read_text().split()
+        customer_id = customers[number % len(customers)]
         order_id = f"{customer_id}-{deploy}-{number}"
         record("placed", order_id)
         order.enqueue(customer_id, order_id)

@@ -28,9 +28,6 @@ pytestmark = pytest.mark.system  # The last release comes from git.
 CURRENT = ROOT / "src"
 GUIDE = ROOT / "docs/how-to/upgrade.md"
 
-FIRST_CUSTOMERS = ("ada", "bob", "cy")
-ALL_CUSTOMERS = (*FIRST_CUSTOMERS, "dee", "eve")
-
 CAUSES = {
     "placed": ("reserve", "confirm", "index", "remind"),
     "approved": ("charge", "pack"),
@@ -67,6 +64,7 @@ class Shop:
         self.paused: set[str] = set()
         self._ledger = deployment.folder / "ledger"
         self._ledger.touch()
+        self._customers = deployment.folder / "customers"
         self._deploy_numbers = count(1)
         shutil.copy(Path(__file__).with_name("orders.py"), deployment.folder / "shop.py")
 
@@ -90,7 +88,7 @@ class Shop:
         (commands,) = [block.text for block in blocks_of(GUIDE) if "relet migrate plan" in block.text]
         for command in re.findall(r"\$ (.+?) +#", commands):
             self.run(CURRENT, command.replace("-A shop", "-A shop:app"))  # The module also has a Celery.
-        self.switch_to(CURRENT, ALL_CUSTOMERS)
+        self.switch_to(CURRENT)
 
     def go_back(self) -> None:
         steps = GUIDE.read_text("utf-8").partition("### Go back")[2]
@@ -99,17 +97,17 @@ class Shop:
             assert customer in self.run(self.old, "relet customers holds")
             for command in commands_for_going_back("pause", customer):
                 self.run(self.old, command)
-        self.switch_to(self.old, ALL_CUSTOMERS)
+        self.switch_to(self.old)
 
-    def switch_to(self, source: Path, customers: tuple[str, ...]) -> None:
+    def switch_to(self, source: Path) -> None:
         """Start the processes of a release, let both deploys share some work, and stop the earlier one."""
         earlier, name = self.deploy, str(next(self._deploy_numbers))
         celery = "-m celery -A shop:celery worker --pool threads --concurrency 2 --loglevel warning"
         workers = [
-            self.start(source, f"worker-{name}", *"-m relet worker -A shop:app".split(), deploy=name),
+            self.start(source, f"worker-{name}", *["-m", "relet", "worker", "-A", "shop:app"], deploy=name),
             self.start(source, f"celery-{name}", *celery.split(), "--hostname", name, deploy=name),
         ]
-        producer = self.start(source, f"producer-{name}", "-c", f"import shop; shop.produce{customers}", deploy=name)
+        producer = self.start(source, f"producer-{name}", "-c", "import shop; shop.produce()", deploy=name)
         self.deploy = Deploy(name, producer, workers)
         until(lambda: {"placed", "reserve", "remind"} <= {one.effect for one in self.ledger() if one.deploy == name})
         if earlier:
@@ -143,10 +141,14 @@ class Shop:
 
     # ── the load ──
 
+    def add_customers(self, *customers: str) -> None:
+        with self._customers.open("a") as file:
+            file.write(f"{' '.join(customers)}\n")
+
     def work(self) -> None:
         """Wait for a further order of each customer, and for all effects that are due by then."""
         before = len(self.ledger())
-        customers = {one.customer for one in self.ledger() if one.effect == "placed"}
+        customers = set(self._customers.read_text().split())
         until(lambda: {one.customer for one in self.ledger()[before:] if one.effect == "placed"} >= customers)
         due = {(effect, order) for effect, order in self.expected() if order.partition("-")[0] not in self.paused}
         self.await_effects(due)
@@ -185,7 +187,9 @@ class Shop:
                 self.record(event, order)
                 self.app.emit(f"{event}:{order}")
         self.await_effects(set(self.expected()))
-        until(lambda: not any(self.app.jobs.list(state=state) for state in ("ready", "scheduled", "waiting", "running")))
+        until(
+            lambda: not any(self.app.jobs.list(state=state) for state in ("ready", "scheduled", "waiting", "running"))
+        )
         self.stop_workers(self.deploy)
 
     # ── the ledger ──
@@ -219,7 +223,9 @@ def effects_during_pauses(ledger: list[Entry]) -> tuple[int, list[Entry]]:
         elif one.effect == "resumed":
             paused.remove(one.subject)
         elif one.customer in paused and one.effect in CAUSES:
-            held |= {(effect, one.subject) for effect in CAUSES[one.effect] if effect != "remind"}  # Celery has no customers.
+            held |= {
+                (effect, one.subject) for effect in CAUSES[one.effect] if effect != "remind"
+            }  # Celery has no customers.
         elif one.customer in paused and (one.effect, one.subject) in held:
             early.append(one)
     return len(held), early
@@ -233,11 +239,14 @@ def shop(deployment: MixedDeployment):
 
 def test_nothing_is_lost_repeated_or_undone_by_an_upgrade_a_rollback_and_another_upgrade(shop: Shop):
     shop.run(shop.old, "relet migrate")
-    shop.switch_to(shop.old, FIRST_CUSTOMERS)
+    shop.add_customers("ada", "bob", "cy")
+    shop.switch_to(shop.old)
     shop.pause(shop.old, "bob")
     shop.work()
 
     shop.upgrade()
+    shop.add_customers("dee", "eve")
+    shop.work()
     assert "--field args.customer_id" in shop.run(CURRENT, "relet customers pause cy", status=2)  # It has older flows.
     shop.run(CURRENT, "relet customers pause cy --field args.customer_id")
     for customer in ("cy", "dee", "eve"):
