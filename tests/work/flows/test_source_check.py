@@ -263,6 +263,9 @@ WRONG = {
         except TimeoutError:  # finds timeout_except
             pass
     """,
+    "shared_key": """
+        flow.step(charge.call(flow.idempotency_key))  # finds shared_key
+    """,
     "keys": """
         flow.sleep("1d")
         flow.sleep("2d")  # finds missing_key

@@ -103,7 +103,7 @@ def _apsw_version() -> str:
 
 
 def check_disk(settings: Settings, clock: Clock) -> Findings:
-    """Check a SQLite file's mode, and the free space, the file system and the fsync behaviour of its disk."""
+    """Check the free space, the file system and the fsync behaviour of a SQLite file's disk."""
     file = _replica_file(settings.url) if is_cluster(settings.url) else sqlite_file(settings.url)
     if file is None:
         return

@@ -57,6 +57,9 @@ class Rule(Enum):
         "cannot limit a step or a wait, because its timer is not saved. Use the timeout of flow.wait_for or of the task.",
         r"asyncio\.(\w+\.)?(timeout|timeout_at|wait_for)",
     )
+    SHARED_KEY = (
+        "is shared by all steps. Send the step's ctx.idempotency_key, or str(flow.round_id) to keep a key that was sent.",
+    )
     IMPOSSIBLE_EXCEPT = (
         "is never raised here. A failed step raises StepFailed, a failed child JobFailed, and a wait's timeout gives None.",
     )
