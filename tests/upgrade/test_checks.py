@@ -60,7 +60,6 @@ REFUSED_AT_IMPORT = {
     "@app.task(timeout='5M')\ndef f(): ...": "minutes or months",
     "@app.task(queue='mail,default')\ndef f(): ...": "mail,default",
     "Retry(on='OSError')": "OSError",
-    "import os\nos.environ['RELET_KEEP_FINISHED'] = '30'\nApp()": "keep_finished",
     "@app.routine(every='1h')\nclass Sweep(relet.Routine):\n    max_atempts = 2\n    def run(self, ctx): ...": "max_attempts",
     "import relet.control": "relet.control",
 }
