@@ -119,7 +119,7 @@ ALL_EFFECTS = once("reserve", "mail", "audit", "capture") + Counter(("mail", ord
 
 def upgraded_as_in_changelog() -> str:
     changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    (replacement,) = re.findall(r"`flow\.idempotency_key`\. Replace it with `(.+?)`", changelog)
+    (replacement,) = re.findall(r"`flow\.idempotency_key`: replace it with `(.+?)`", changelog)
     return SHOP.replace("flow.idempotency_key", replacement)
 
 
