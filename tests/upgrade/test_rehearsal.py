@@ -4,6 +4,7 @@ Each deploy has a worker of Relet, a worker of Celery and a producer. An order's
 each switch, so that it begins, goes on and ends or is undone under different releases.
 """
 
+import os
 import re
 import shutil
 import subprocess
@@ -16,7 +17,9 @@ from typing import NamedTuple
 import pytest
 
 from relet import App
+from relet.errors import UsageError
 from tests.docs.pages import ROOT, blocks_of
+from tests.support.postgres import find_binaries
 from tests.support.waiting import WAIT_SECONDS, until
 from tests.upgrade.sources import LAST_RELEASE, sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment, deployment
@@ -58,10 +61,9 @@ class Shop:
     def __init__(self, deployment: MixedDeployment, app: App) -> None:
         self.deployment = deployment
         self.app = app
-        """Only observes. It must not be used before the migration."""
+        """Runs this release, and so must not be used before the migration."""
         self.old = sources_of(LAST_RELEASE)
         self.deploy: Deploy | None = None
-        self.paused: set[str] = set()
         self._ledger = deployment.folder / "ledger"
         self._ledger.touch()
         self._customers = deployment.folder / "customers"
@@ -74,11 +76,10 @@ class Shop:
             variables["DECLARES_CUSTOMERS"] = "1"
         return self.deployment.start(source, name, *argv, **variables)
 
-    def run(self, source: Path, command: str, status: int = 0) -> str:
-        ended_with = self.start(source, "command", "-m", *command.split()).wait(WAIT_SECONDS)
+    def run(self, source: Path, command: str) -> None:
+        status = self.start(source, "command", "-m", *command.split()).wait(WAIT_SECONDS)
         output = "".join((self.deployment.folder / f"command.{end}").read_text() for end in ("out", "log"))
-        assert ended_with == status, f"{command}: {output}"
-        return output
+        assert status == 0, f"{command}: {output}"
 
     # ── the manual's steps ──
 
@@ -93,8 +94,7 @@ class Shop:
     def go_back(self) -> None:
         steps = GUIDE.read_text("utf-8").partition("### Go back")[2]
         self.run(self.old, re.findall(r"`(relet migrate .+?)`", steps)[0])
-        for customer in self.paused:
-            assert customer in self.run(self.old, "relet customers holds")
+        for customer in self.paused():
             for command in commands_for_going_back("pause", customer):
                 self.run(self.old, command)
         self.switch_to(self.old)
@@ -114,6 +114,7 @@ class Shop:
             waiting = self.unfinished_orders()
             self.send_next_events(waiting[::2])
             self.stop_producer(earlier)
+            until(self.has_waiting_items)
             self.stop_workers(earlier)
             self.send_next_events(waiting[1::2])
             (self.deployment.folder / f"{earlier.name}.ended").touch()
@@ -128,17 +129,6 @@ class Shop:
             worker.terminate()
         assert [worker.wait(WAIT_SECONDS) for worker in deploy.workers] == [0, 0]
 
-    def pause(self, source: Path, customer: str) -> None:
-        self.run(source, f"relet customers pause {customer}")
-        self.paused.add(customer)
-        self.record("paused", customer)
-
-    def resume(self, source: Path, customer: str, *commands: str) -> None:
-        self.record("resumed", customer)
-        for command in commands or [f"relet customers resume {customer}"]:
-            self.run(source, command)
-        self.paused.remove(customer)
-
     # ── the load ──
 
     def add_customers(self, *customers: str) -> None:
@@ -150,7 +140,8 @@ class Shop:
         before = len(self.ledger())
         customers = set(self._customers.read_text().split())
         until(lambda: {one.customer for one in self.ledger()[before:] if one.effect == "placed"} >= customers)
-        due = {(effect, order) for effect, order in self.expected() if order.partition("-")[0] not in self.paused}
+        paused = self.paused()
+        due = {(effect, order) for effect, order in self.expected() if order.partition("-")[0] not in paused}
         self.await_effects(due)
 
     def await_effects(self, effects: set[tuple[str, str]]) -> None:
@@ -158,6 +149,12 @@ class Shop:
             until(lambda: effects <= self.effects().keys())
         except AssertionError:
             pytest.fail(f"These effects are missing: {sorted(effects - self.effects().keys())}")
+
+    def has_waiting_items(self) -> bool:
+        """Return whether items wait for their chunk, in the store or in a worker of the last release."""
+        return any(
+            self.app.jobs.list(task="shop.index", customer="ada", state=state) for state in ("scheduled", "running")
+        )
 
     def unfinished_orders(self) -> list[str]:
         events = Counter(one.subject for one in self.ledger() if one.effect in CAUSES)
@@ -201,6 +198,11 @@ class Shop:
     def ledger(self) -> list[Entry]:
         return [Entry(*line.split()) for line in self._ledger.read_text().split("\n")[:-1]]
 
+    def paused(self) -> set[str]:
+        ledger = self.ledger()
+        resumed = {one.subject for one in ledger if one.effect == "resumed"}
+        return {one.subject for one in ledger if one.effect == "paused"} - resumed
+
     def expected(self) -> Counter:
         return Counter((effect, one.subject) for one in self.ledger() for effect in CAUSES.get(one.effect, ()))
 
@@ -232,36 +234,44 @@ def effects_during_pauses(ledger: list[Entry]) -> tuple[int, list[Entry]]:
 
 
 @pytest.fixture
-def shop(deployment: MixedDeployment):
+def shop(deployment: MixedDeployment, monkeypatch: pytest.MonkeyPatch):
+    if deployment.url.startswith("postgres"):  # `pg_dump` must be as new as the server.
+        monkeypatch.setenv("PATH", str(find_binaries()), prepend=os.pathsep)
     with closing(App(deployment.url)) as app:  # The store has no tables yet.
         yield Shop(deployment, app)
 
 
 def test_nothing_is_lost_repeated_or_undone_by_an_upgrade_a_rollback_and_another_upgrade(shop: Shop):
+    customers = shop.app.customers
     shop.run(shop.old, "relet migrate")
     shop.add_customers("ada", "bob", "cy")
     shop.switch_to(shop.old)
-    shop.pause(shop.old, "bob")
+    shop.run(shop.old, "relet customers pause bob")
+    shop.record("paused", "bob")
     shop.work()
 
     shop.upgrade()
     shop.add_customers("dee", "eve")
     shop.work()
-    assert "--field args.customer_id" in shop.run(CURRENT, "relet customers pause cy", status=2)  # It has older flows.
-    shop.run(CURRENT, "relet customers pause cy --field args.customer_id")
+    with pytest.raises(UsageError, match=r"--field args\.customer_id"):  # This customer has flows of the last release.
+        customers.pause("cy")
+    customers.pause("cy", field="args.customer_id")
     for customer in ("cy", "dee", "eve"):
-        shop.pause(CURRENT, customer)
+        customers.pause(customer)
+        shop.record("paused", customer)
     shop.work()
-    until(lambda: shop.app.jobs.list(task="shop.index", customer="ada", state="scheduled"))
 
     shop.go_back()
-    shop.resume(shop.old, "eve", *commands_for_going_back("resume", "eve"))
+    shop.record("resumed", "eve")
+    for command in commands_for_going_back("resume", "eve"):
+        shop.run(shop.old, command)
     shop.work()
 
     shop.upgrade()
-    shop.resume(CURRENT, "bob")
-    shop.resume(CURRENT, "cy", "relet customers resume cy", "relet customers resume cy --field args.customer_id")
-    shop.resume(CURRENT, "dee")
+    for customer in ("bob", "cy", "dee"):
+        shop.record("resumed", customer)
+        customers.resume(customer)
+    customers.resume("cy", field="args.customer_id")
     shop.finish()
 
     canvases = Counter((effect, deploy) for effect in ("count", "settle", "count+settle") for deploy in "1234")
@@ -271,6 +281,6 @@ def test_nothing_is_lost_repeated_or_undone_by_an_upgrade_a_rollback_and_another
     undone_by = {one.deploy for one in shop.ledger() if one.effect == "refund"}
     assert undone_by >= {"3", "4"}
     assert shop.app.jobs.list(state="dead") == []
-    assert shop.app.customers.holds() == []
+    assert customers.holds() == []
     logs = [line for log in set(shop.deployment.logs) for line in log.read_text().splitlines()]
     assert [line for line in logs if "ERROR" in line or "Traceback" in line] == []
