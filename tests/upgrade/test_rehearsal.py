@@ -241,6 +241,7 @@ def shop(deployment: MixedDeployment, monkeypatch: pytest.MonkeyPatch):
         yield Shop(deployment, app)
 
 
+@pytest.mark.timeout(600)  # It starts about 35 processes, which takes minutes on a busy machine.
 def test_nothing_is_lost_repeated_or_undone_by_an_upgrade_a_rollback_and_another_upgrade(shop: Shop):
     customers = shop.app.customers
     shop.run(shop.old, "relet migrate")

@@ -6,8 +6,9 @@ So that a correct program does not get these notes for ever, they appear only ar
 from __future__ import annotations
 
 import stat
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from relet.job.error_matching import OUTAGE_ATTEMPTS
 from relet.operations.doctor.findings import Findings, note
@@ -25,47 +26,6 @@ RELEASE = (0, 10)
 MAX_LISTED = 20
 
 
-class _Change(NamedTuple):
-    affects: Callable[[Any], bool]
-    """Whether the change concerns a task."""
-    effect: str
-    advice: str
-
-
-_CHANGES = (
-    _Change(
-        lambda task: task._spec.has_one_attempt() and not task._spec.at_most_once,
-        "a deploy or a crash now makes a running job with one attempt a dead letter",
-        "raise grace above the longest run. To rerun such a job but retry no exception, write retry=Retry(on=())",
-    ),
-    _Change(
-        lambda task: task._spec.retry._has_attempts_from_list,
-        "Retry(backoff=[…]) without a number of attempts now uses all its waits",
-        "to keep three attempts, write Retry(3, …)",
-    ),
-    _Change(
-        lambda task: task._spec.retry._stated_outage == OUTAGE_ATTEMPTS,
-        "outage=10 is no longer needed, and sends a request that times out ten times",
-        "remove it, unless such a request is safe to repeat",
-    ),
-    _Change(
-        lambda task: task._spec.on_conflict == "replace" and task._spec.rerun is None,
-        'with on_conflict="replace", a call during a run now runs after it',
-        "to drop such a call as before, add rerun=False",
-    ),
-    _Change(
-        lambda task: any(each.limit.per == CUSTOMER for each in task._spec.limits),
-        'Limit(per="customer") now counts each customer, and refuses a job without one',
-        "to keep one quota for all, remove per",
-    ),
-    _Change(
-        lambda task: task._spec.fair_by is None and takes_customer_id(task),
-        "a job's customer is no longer taken from an argument's name",
-        'unless the jobs inherit their customer, add customer="{customer_id}" with the name of the parameter',
-    ),
-)
-
-
 def has_recent_older_worker(insights: Insights) -> bool:
     """Return whether a worker of an earlier release has run in the last day."""
     return any(row.version and major_and_minor(row.version) < RELEASE for row in insights.sessions(DAY))
@@ -73,10 +33,48 @@ def has_recent_older_worker(insights: Insights) -> bool:
 
 def check_upgrade(tasks: Mapping[str, Any], url: str) -> Findings:
     """Name the tasks that each change concerns, and a SQLite file that is more open than a new one."""
-    own_tasks = {name: task for name, task in tasks.items() if not task._spec.is_adapted and task._spec.flow != "undo"}
-    for change in _CHANGES:
-        if names := sorted(name for name, task in own_tasks.items() if change.affects(task)):
-            yield note("upgrade", f"{change.effect}: {listed(names, MAX_LISTED)}", change.advice)
+    names_by_change = defaultdict[tuple[str, str], list[str]](list)
+    for name, task in tasks.items():
+        if not task._spec.is_adapted and task._spec.flow != "undo":
+            for change in _changes_for(task):
+                names_by_change[change].append(name)
+    for (effect, advice), names in names_by_change.items():
+        yield note("upgrade", f"{effect}: {listed(sorted(names), MAX_LISTED)}", advice)
     file = sqlite_file(url)
     if HAS_POSIX_PROCESSES and file is not None and file.stat().st_mode & stat.S_IROTH:
         yield note("upgrade", "the mode of the store's file lets all users read it", f"chmod o-rwx {file}*")
+
+
+def _changes_for(task: Any) -> Iterator[tuple[str, str]]:
+    """Yield each change that concerns the task, with advice."""
+    spec = task._spec
+    if spec.has_one_attempt() and not spec.at_most_once:
+        yield (
+            "a deploy or a crash now makes a running job with one attempt a dead letter",
+            "raise grace above the longest run. To rerun such a job but retry no exception, write retry=Retry(on=())",
+        )
+    if spec.retry._has_attempts_from_list:
+        yield (
+            "Retry(backoff=[…]) without a number of attempts now uses all its waits",
+            "to keep three attempts, write Retry(3, …)",
+        )
+    if spec.retry._stated_outage == OUTAGE_ATTEMPTS:
+        yield (
+            "outage=10 is no longer needed, and sends a request that times out ten times",
+            "remove it, unless such a request is safe to repeat",
+        )
+    if spec.on_conflict == "replace" and spec.rerun is None:
+        yield (
+            'with on_conflict="replace", a call during a run now runs after it',
+            "to drop such a call as before, add rerun=False",
+        )
+    if any(each.limit.per == CUSTOMER for each in spec.limits):
+        yield (
+            'Limit(per="customer") now counts each customer, and refuses a job without one',
+            "to keep one quota for all, remove per",
+        )
+    if spec.fair_by is None and takes_customer_id(task):
+        yield (
+            "a job's customer is no longer taken from an argument's name",
+            'unless the jobs inherit their customer, add customer="{customer_id}" with the name of the parameter',
+        )
