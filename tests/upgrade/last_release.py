@@ -47,7 +47,9 @@ def pytest_make_collect_report(collector):
     if report.failed and any(error in report.longreprtext for error in ("ImportError", "ModuleNotFoundError")):
         files = collector.path.rglob("test_*.py") if collector.path.is_dir() else [collector.path]
         count = sum(file.read_text().count("def test_") for file in files)
-        reason = LISTS["unimportable"].get(collector.nodeid.removeprefix("tests/"), report.longreprtext.splitlines()[-1])
+        reason = LISTS["unimportable"].get(
+            collector.nodeid.removeprefix("tests/"), report.longreprtext.splitlines()[-1]
+        )
         report.outcome = "skipped"
         report.longrepr = (str(collector.path), 1, f"no longer imports ({count} tests): {reason}")
     return report
