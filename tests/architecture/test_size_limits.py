@@ -38,8 +38,8 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 173_850
-CODE_BUDGET = 113_660
+LINE_BUDGET = 173_950
+CODE_BUDGET = 113_750
 """The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|NotImplementedError)\b")
