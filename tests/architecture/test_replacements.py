@@ -16,6 +16,7 @@ PACKAGE = Path(__file__).parents[2] / "src" / "relet"
 DOCUMENTED = {
     "apsw and sqlite3": "cursor.row_factory raw.authorizer raw.exec_trace",
     "Celery and kombu": "loader.override_backends message.accept task.acks_late task.reject_on_worker_lost",
+    "decimal": "DefaultContext.*",
     "logging": "record.* record.args record.exc_info record.exc_text record.msecs record.msg",
     "NumPy": "generator.state",
     "prometheus_client": "metric.samples",
