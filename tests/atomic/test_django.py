@@ -121,6 +121,20 @@ class Order(models.Model):
 class Payment(models.Model):
     order = models.ForeignKey(Order, models.CASCADE)
 """
+VIEWS = """
+from django.core.exceptions import BadRequest
+from django.http import JsonResponse
+
+from .models import Order
+from .tasks import pay
+
+def order(request):
+    made = Order.objects.create(cents=int(request.GET["cents"]))
+    job = pay.enqueue(made.pk)
+    if made.cents <= 0:
+        raise BadRequest
+    return JsonResponse({"job": job.id})
+"""
 TESTS = f"""
 from django.db import transaction
 from django.test import TestCase
@@ -172,15 +186,15 @@ def test_guides_project_works_from_its_migration_to_its_tests(database_url, tmp_
         "mysite/settings.py",
         "import pymysql; pymysql.install_as_MySQLdb()",
         f"DATABASES = {{'default': {django_settings(database_url)}}}",
+        "DATABASES['default']['ATOMIC_REQUESTS'] = True",
         "INSTALLED_APPS += ['billing']",
         "TASKS = {'default': {'BACKEND': 'relet.contrib.django.Backend'}}",
         GUIDE["mysite/settings.py"],
     )
     project.add("mysite/urls.py", "from billing.views import order", "urlpatterns += [path('order', order)]")
-    for file, text in {"models.py": MODELS, "tests.py": TESTS}.items():
+    files = {"models.py": MODELS, "views.py": VIEWS, "tasks.py": GUIDE["billing/tasks.py"], "tests.py": TESTS}
+    for file, text in files.items():
         project.add(f"billing/{file}", text)
-    for file in ("billing/tasks.py", "billing/views.py"):
-        project.add(file, GUIDE[file])
     assert "No changes" in project.manage("makemigrations", "relet_atomic", "--check")
     project.manage("makemigrations", "billing")
     project.manage("migrate")
