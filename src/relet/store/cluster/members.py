@@ -89,18 +89,19 @@ def _create_first_replica(
     ) as db:
         migrate(db)
         with db.outside_transaction() as driver:
-            replica = Replica(driver)
-            replica.unmark()
-            replica.mark(log_id)
+            Replica(driver).mark(log_id)
             driver.execute("pragma journal_mode = wal")
     move_durably(part, folder.replica)
 
 
 def _copy_source_database(source: Path, target: Path) -> None:
+    """Write a standalone SQLite store with the data of `source`, which may be a node's replica."""
     try:
         with closing(connect(source.absolute())) as driver:
             driver.execute("select count(*) from relet_schema_version")
             driver.execute("vacuum into ?", (str(target),))
+        with closing(connect(target)) as driver:
+            Replica(driver).unmark()
     except apsw.Error as error:
         raise UsageError(
             f"{source} cannot be read as a Relet store: {error}. Nothing was changed. "
