@@ -102,7 +102,8 @@ class Machines:
         for node in nodes:
             commands = (
                 ["worker", "--quiet", "--worker", f"node{node}"],
-                ["web", "--quiet", "--port", str(self._ports[node])],
+                # The server listens only on the loopback interface, and its cluster ends with the demo.
+                ["web", "--quiet", "--auth", "off", "--port", str(self._ports[node])],
             )
             env = self._environment(node)
             on_line = partial(self._on_line, node)
