@@ -211,8 +211,8 @@ test("a shutdown lets jobs finish within the grace, aborts the others, and gives
 });
 
 test("invalid options are refused without repeating a secret", async () => {
-  await assert.rejects(work("w", { t: 1 }), /must be a function/);
-  await assert.rejects(work("w", { t() {} }, { grace: "30s" }), /number of seconds/);
+  await assert.rejects(work("w", { t() {} }), /must list its arguments/);
+  await assert.rejects(work("w", { t: { params: [], run() {} } }, { grace: "30s" }), /number of seconds/);
   for (const options of [{ server: "localhost:1" }, { server: "http://a:secret@127.0.0.1" }, { token: "se\ncret" }]) {
     await assert.rejects(enqueue("t", {}, options), ({ message }) => /RELET_/.test(message) && !/cret/.test(message));
   }
@@ -294,7 +294,7 @@ test("invalid params are refused when the worker starts", async () => {
   const run = () => {};
   const tasks = [run, { run }, { params: [] }, ...["a", [1], [""], ["a..b"], ["a[].b"]].map((params) => ({ params, run }))];
   for (const task of tasks) {
-    await assert.rejects(work("w", { pay: task }, { signal: AbortSignal.abort() }), /^TypeError: The .*pay must be/);
+    await assert.rejects(work("w", { pay: task }, { signal: AbortSignal.abort() }), /^TypeError: The .*pay must (be|list)/);
   }
 });
 

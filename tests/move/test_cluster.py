@@ -111,6 +111,9 @@ def test_jobs_run_unchanged_after_interrupted_moves_between_sqlite_postgres_and_
             producing.result()
         assert len(set(nodes.compare().values())) == 1
     after = dump(last)
+    # The producer's jobs have no customer, and have advanced the turn that such jobs share.
+    before["share"] = [row for row in before["share"] if not row.endswith(", '')")]
+    assert before["share"]
     assert [table for table, rows in before.items() if not set(rows) <= set(after[table])] == []
     with office.app(last) as app:
         app.alerts.delete("slack")  # Its receiver has stopped.

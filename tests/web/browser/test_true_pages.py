@@ -107,8 +107,7 @@ def test_costs_of_customers_are_complete_or_marked(
 ):
     @app.task(name="spend", customer="{customer}")
     def spend(ctx: Context, customer: str) -> None:
-        for _ in range(3):
-            ctx.cost("1")
+        ctx.cost("3")
 
     for customer in ("small", "big", "big"):
         spend.enqueue(customer)
@@ -122,7 +121,7 @@ def test_costs_of_customers_are_complete_or_marked(
     page.reload()
     assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$6.00", "$3.00"]
     assert "lower bounds" in text_of(page, f"{served}/customers?field=args.customer")
-    assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$2.00+"]
+    assert page.locator("td[data-l=Cost]").all_inner_texts() == ["$6.00+"]
     header, row = page.request.get(f"{served}/export/customers.csv?field=args.customer").text().splitlines()
     assert header.endswith('"is_partial"')
     assert row.endswith('"true"')
