@@ -222,7 +222,7 @@ if os.environ.get("SET_UP_IDIOMS"):
     set_up()
 
 
-@idiom("2.67", **in_all(Limit("2.66", NO_VARIABLES)))
+@idiom("2.67")
 def rounding_set_at_import():
     return str(decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")))
 
