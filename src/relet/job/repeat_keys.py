@@ -7,7 +7,8 @@ the running job or step, and changes when it goes on to new work, as after a che
 Only the origin is stored at the enqueue. The jobs of a bulk enqueue share it, so they need no hash of their own.
 
 Taking two different calls for one could drop a payment, whereas missing a repeat only runs a job twice, as any job may.
-So everything that can tell a job what to do is part of the call.
+So everything that can tell a job what to do is part of the call. A declared or inherited customer is not, because it
+follows from the arguments or from the running job. Otherwise the deploy that declares it would change the keys.
 """
 
 from __future__ import annotations
@@ -47,14 +48,15 @@ class Origins:
         for job in jobs:
             options = job.options
             if job.idempotency_key is None and not options.reports_end:
+                customer = options.fair if job.is_customer_from_caller else None
                 common = (job.task, job.queue, job.delay_us, job.run_at, options.tags, options.headers, job.after)
-                if common != described:
-                    described = common
-                    origin = _digest(position, _describe(job, parents))
+                if (common, customer) != described:
+                    described = (common, customer)
+                    origin = _digest(position, _describe(job, parents), customer)
                 if options is not given or marked.origin != origin:
                     given = options
                     marked = replace(options, origin=origin)
-                call = hash((origin, job.args, options.unique, options.fair, options.order))
+                call = hash((origin, job.args, options.unique, options.order))
                 repeats = next(calls.setdefault(call, count()))
                 options = replace(options, origin=_digest(origin, repeats)) if repeats else marked
             if job.id in parents:
@@ -79,5 +81,5 @@ def repeat_key(options: Options, args: str) -> str | None:
     """Return the `ctx.idempotency_key` of a job that has an origin. Any other job's is its id."""
     if options.origin is None:
         return None
-    call = _encode([args, options.unique, options.fair, options.order]).decode()
+    call = _encode([args, options.unique, options.order]).decode()
     return options.used_key or str(uuid5(UUID(options.origin), call))

@@ -9,7 +9,7 @@ import pytest
 from relet import App, Context, Flow, Snooze, chain, current
 from relet.testing import Harness
 from tests.support.waiting import until
-from tests.work.flows.conftest import one_engine
+from tests.work.flows.conftest import BedHarness, one_engine
 
 job_or_step = pytest.mark.parametrize("how", ["job", "step"])
 
@@ -173,6 +173,51 @@ def test_header_tells_calls_apart_unless_it_is_a_trace(app: App, bank: Bank, hea
 
     bank.run_twice(lambda _: bank.pay.enqueue("ann"))
     assert bank.pattern == pattern
+
+
+def test_deploy_that_declares_the_customer_changes_no_key(bed):
+    keys: list[tuple[str | None, str]] = []
+    cheques: list[str] = []
+
+    def deploy(**declaration) -> App:
+        app = App("sqlite:///:memory:")
+
+        @app.task(name="pay", **declaration)
+        def pay(ctx: Context, payee: str) -> None:
+            keys.append((ctx.customer, ctx.idempotency_key))
+
+        @app.task(name="cheque", at_most_once=True, **declaration)
+        def cheque(payee: str) -> None:
+            cheques.append(payee)
+
+        @app.task(name="bill", **declaration)
+        def bill(payee: str) -> None:
+            pay.enqueue(payee)
+            cheque.enqueue(payee)
+            if not declaration:
+                raise ValueError
+
+        return app
+
+    with BedHarness(app := deploy(), bed) as before:
+        app.tasks["bill"].enqueue("ann")
+        before.run_until_idle()
+    with BedHarness(deploy(customer="{payee}"), bed) as after:
+        after.run_until_idle(skip_ahead=True)
+
+    (_, key), _ = keys
+    assert keys == [(None, key), ("ann", key)]
+    assert cheques == ["ann"]
+
+
+@one_engine
+def test_customer_that_the_call_names_tells_calls_apart(bank: Bank):
+    def body(run: int) -> None:
+        for customer in ("north", "south") if run == 1 else ("south", "west"):
+            bank.cheque.options(customer=customer).enqueue("ann")
+
+    bank.run_twice(body)
+    assert bank.cheques == ["ann"] * 3
 
 
 @one_engine
