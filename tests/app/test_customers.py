@@ -287,6 +287,13 @@ def test_pause_is_accepted_once_the_undeclared_jobs_are_held_by_argument(app, t)
     assert sorted(hold.field for hold in app.customers.holds()) == ["args.customer_id", "customer"]
 
 
+def test_resume_names_the_field_of_a_pause_that_it_does_not_end(app, t):
+    app.customers.pause("acme", field="args.shop")
+    with pytest.raises(NotFound, match=r"add --field args\.shop"):
+        app.customers.resume("acme")
+    app.customers.resume("acme", field="args.shop")
+
+
 def test_pause_and_throttle_are_separate(app, t):
     probe, seen = declare_probe(app, customer="acme")
     app.customers.pause("acme")
