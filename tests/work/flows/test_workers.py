@@ -1,6 +1,7 @@
 """Test flows on real workers: in threads, on the event loop and in child processes."""
 
 import asyncio
+import contextvars
 import os
 import sys
 import threading
@@ -184,7 +185,8 @@ def test_step_result_that_the_store_rejects_fails_only_its_own_flow(app: App):
 def test_flow_always_wakes_when_an_event_is_emitted_just_as_it_starts_to_wait(app: App):
     @app.task
     async def waits(flow: AsyncFlow, n: int) -> int:
-        emitters.append(threading.Timer(n % 10 / 2000, app.emit, (f"go:{n}", n)))
+        # The event comes from outside the flow, whose context a thread would inherit on free-threaded Python.
+        emitters.append(threading.Timer(n % 10 / 2000, contextvars.Context().run, (app.emit, f"go:{n}", n)))
         emitters[-1].start() if flow.epoch == 1 else emitters.pop()
         return await flow.wait_for(f"go:{n}", int)
 
