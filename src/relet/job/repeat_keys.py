@@ -7,8 +7,8 @@ the running job or step, and changes when it goes on to new work, as after a che
 Only the origin is stored at the enqueue. The jobs of a bulk enqueue share it, so they need no hash of their own.
 
 Taking two different calls for one could drop a payment, whereas missing a repeat only runs a job twice, as any job may.
-So everything that can tell a job what to do is part of the call. A declared or inherited customer is not, because it
-follows from the arguments or from the running job. Otherwise the deploy that declares it would change the keys.
+So everything that can tell a job what to do is part of the call. A declared or inherited customer already follows from the
+arguments or from the running job. It is left out, so that the deploy that declares it changes no key.
 """
 
 from __future__ import annotations
