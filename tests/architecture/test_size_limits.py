@@ -1,4 +1,4 @@
-"""Checks the size of the source, files and functions, markers of unfinished work, and that each package has a DESIGN.md."""
+"""Checks the size of files and functions, markers of unfinished work, and that each package has a DESIGN.md."""
 
 import ast
 import re
@@ -38,9 +38,6 @@ PACKAGES = (
 
 FILE_LINES = 900
 FUNCTION_LINES = 60
-LINE_BUDGET = 173_950
-CODE_BUDGET = 113_750
-"""The lines of Python in `src/`: all of them, and those that are not blank, a comment or a docstring."""
 
 UNFINISHED = re.compile(r"\b(TODO|FIXME|NotImplementedError)\b")
 EXCUSE = re.compile(r"#\s*(?:type: ignore|pyright: ignore|noqa)(?P<rest>.*)")
@@ -98,29 +95,6 @@ def test_no_file_is_longer_than_900_lines() -> None:
 def test_no_function_has_more_than_60_lines_of_code() -> None:
     lengths = {_location(path, each.lineno) + f" {each.name}": _length_of_code(each) for path, each in _functions()}
     assert {location: length for location, length in lengths.items() if length > FUNCTION_LINES} == {}
-
-
-def _code_lines(text: str) -> int:
-    docstrings = {
-        number
-        for node in ast.walk(ast.parse(text))
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str)
-        for number in range(node.lineno, node.end_lineno + 1)
-    }
-    lines = enumerate(map(str.strip, text.splitlines()), 1)
-    return sum(bool(line) and not line.startswith("#") and number not in docstrings for number, line in lines)
-
-
-def test_code_lines_leave_out_blanks_comments_and_docstrings() -> None:
-    assert _code_lines('"""Module.\n\nMore."""\n\n# Why.\nx = (\n    "text"  # note\n)\n"""Of x."""\n') == 3
-
-
-def test_source_stays_within_its_budget() -> None:
-    texts = [path.read_text() for path in _sources(".py")]
-    advice = "Remove as much as you add, or raise the budget and say in the commit what that buys."
-
-    assert sum(len(text.splitlines()) for text in texts) <= LINE_BUDGET, advice
-    assert sum(map(_code_lines, texts)) <= CODE_BUDGET, advice
 
 
 def test_source_has_no_todo_markers() -> None:

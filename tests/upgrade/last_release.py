@@ -1,27 +1,25 @@
-"""Runs the last release's tests on today's code: `python -m tests.upgrade.last_release [PYTEST_OPTIONS]`.
+"""Runs the last release's manual and examples on today's code: `python -m tests.upgrade.last_release [PYTEST_OPTIONS]`.
 
-A test that fails shows a change that users may notice. Mend the product, or give the reason in `last_release.toml`.
-This file is also the pytest plug-in of that run.
+A failure shows that a program which follows that manual has stopped working. Mend the product. If users gain from the
+change, give its upgrade step in the changelog, and deselect the test in `UPGRADE_STEPS`.
 """
 
-import gc
 import shutil
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-import pytest
+from tests.upgrade.sources import LAST_RELEASE, ROOT
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-LISTS = tomllib.loads((HERE / "last_release.toml").read_text())
+ABOUT_THE_PAGES = ("test_links.py", "test_llms.py", "test_reference.py")
+"""The files in `tests/docs/` that check the pages themselves, and run nothing that a reader would."""
+
+UPGRADE_STEPS: tuple[str, ...] = ()
+"""The ids of the tests that fail until a step of the changelog is taken. Empty this list after a release."""
 
 
 def main(options: list[str]) -> int:
-    from tests.upgrade.sources import LAST_RELEASE
-
     archive = subprocess.check_output(["git", "archive", LAST_RELEASE], cwd=ROOT)
     with TemporaryDirectory() as name:
         release = Path(name)
@@ -29,44 +27,13 @@ def main(options: list[str]) -> int:
         shutil.rmtree(release / "src")
         for path in ("src", ".git", ".venv"):
             (release / path).symlink_to(ROOT / path)
-        (release / "last_release.py").symlink_to(HERE / "last_release.py")
-        shutil.copy(ROOT / "package.json", release)  # A test compares its version with that of the source.
         # The common fixtures use private names, and one rename would otherwise stop all tests.
         shutil.copy(ROOT / "tests/conftest.py", release / "tests")
         shutil.copytree(ROOT / "tests/support", release / "tests/support", dirs_exist_ok=True)
-        for path in LISTS["replaced"]:
-            shutil.copy(ROOT / "tests" / path, release / "tests" / path)
-        ignored = [f"--ignore=tests/{path}" for path in LISTS["internal"]]
-        command = [sys.executable, "-m", "pytest", "-plast_release", "-m", "not release and not system", *ignored]
+        command = [sys.executable, "-m", "pytest", "tests/docs", "tests/examples", "-m", "not system"]
+        command += [f"--ignore=tests/docs/{file}" for file in ABOUT_THE_PAGES]
+        command += [f"--deselect={test}" for test in UPGRADE_STEPS]
         return subprocess.run([*command, *options], cwd=release, check=False).returncode
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report(collector):
-    report = yield
-    if report.failed and any(error in report.longreprtext for error in ("ImportError", "ModuleNotFoundError")):
-        files = collector.path.rglob("test_*.py") if collector.path.is_dir() else [collector.path]
-        count = sum(file.read_text().count("def test_") for file in files)
-        reason = LISTS["unimportable"].get(
-            collector.nodeid.removeprefix("tests/"), report.longreprtext.splitlines()[-1]
-        )
-        report.outcome = "skipped"
-        report.longrepr = (str(collector.path), 1, f"no longer imports ({count} tests): {reason}")
-    return report
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_makereport(call):
-    # Before Python 3.11.8, pytest crashes if a finalizer logs a traceback while pytest parses a failed test's source.
-    if call.excinfo is not None:
-        gc.collect()
-
-
-def pytest_collection_modifyitems(items):
-    for item in items:
-        name = item.nodeid.removeprefix("tests/")
-        if reason := LISTS["changed"].get(name) or LISTS["changed"].get(name.partition("[")[0]):
-            item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
 
 
 if __name__ == "__main__":
