@@ -8,6 +8,7 @@ import pytest
 
 from relet.store.db import tables
 from tests.cli.conftest import Cli
+from tests.support.old_schema import migrate_to
 
 
 def test_migrate_plan_lists_the_pending_migrations_without_applying_them(cli: Cli, tmp_path: Path) -> None:
@@ -38,12 +39,10 @@ def test_apply_prints_one_line_for_an_empty_database(cli: Cli, tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_apply_names_each_step_of_an_upgrade(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_apply_names_each_step_of_an_upgrade(cli: Cli, tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/old.db"
-    *earlier, last = tables.steps("sqlite")
-    with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(tables, "steps", lambda _engine: earlier)
-        cli("migrate", "--url", url)
+    last = tables.steps("sqlite")[-1]
+    migrate_to(url, last.version - 1)
     done = cli("migrate", "--url", url)
     assert (done.out + done.err).splitlines() == [
         f"step {last.version}: {last.name}: done",
@@ -76,12 +75,9 @@ def test_commands_refuse_to_use_a_postgres_database_until_it_is_migrated(cli: Cl
 
 
 @pytest.mark.slow
-def test_commands_that_only_read_do_not_migrate(cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_that_only_read_do_not_migrate(cli: Cli, tmp_path: Path) -> None:
     url = f"sqlite:///{tmp_path}/old.db"
-    *earlier, _ = tables.steps("sqlite")
-    with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(tables, "steps", lambda _engine: earlier)
-        cli("migrate", "--url", url)
+    migrate_to(url, tables.newest("sqlite") - 1)
     Path("unmigrated_shop.py").write_text("from relet import App\napp = App()\n@app.task\ndef ship() -> None: ...\n")
     for command in ("status", "jobs ls", "flows check -A unmigrated_shop", "backup backups", "recover --dry-run"):
         refused = cli(*command.split(), "--url", url)

@@ -18,9 +18,9 @@ from relet.store.postgres.store import PostgresStore
 from tests.docs.pages import ROOT
 from tests.store.helpers import Worker, put, put_new
 from tests.store.postgres.conftest import Raw
-from tests.store.postgres.test_migration_locks import migrate_to
 from tests.store.postgres.test_privileges import CreateRole, create_role, url_for
 from tests.store.postgres.test_retention import WEEK, Calendar
+from tests.support.old_schema import migrate_to
 from tests.support.postgres import PostgresServer
 from tests.support.waiting import until
 

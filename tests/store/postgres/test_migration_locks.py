@@ -10,6 +10,7 @@ from relet.errors import Contended
 from relet.store.db.tables import steps
 from relet.store.postgres import migrate as migration
 from relet.store.postgres.open import migrate_postgres
+from tests.support.old_schema import migrate_to
 from tests.support.waiting import until
 
 FIRST_RELEASED_SCHEMA = 11
@@ -21,13 +22,6 @@ select relation::regclass::text, max(array_position(%(modes)s, mode)) from pg_lo
 where pid = pg_backend_pid() and relation = any(%(tables)s) and mode = any(%(modes)s) group by relation
 """
 FILES = "select oid, relfilenode from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
-
-
-def migrate_to(url: str, last: int) -> None:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(migration, "pending", lambda _engine, version: steps("postgres")[version:last])
-        patch.setattr(migration, "check", lambda *_: None)
-        migrate_postgres(url)
 
 
 @pytest.mark.slow

@@ -19,9 +19,13 @@ from relet.store.postgres import migrate as migration
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.store.helpers import Worker, decide, new, news, put
 from tests.store.postgres.conftest import Raw
+from tests.support.old_schema import migrate_to
 from tests.support.postgres import Databases, find_binaries
 
 CreateRole = Callable[[str], str]
+
+LAST_SCHEMA_WITHOUT_CHECKS = 21
+"""The last schema whose functions did not check their callers."""
 
 WORKER = """
 grant usage on schema relet to {role};
@@ -128,14 +132,6 @@ def history(url: str, raw: Raw) -> None:
 def url_for(url: str, role: str) -> str:
     parts = urlsplit(url)
     return parts._replace(netloc=f"{role}@{parts.hostname}:{parts.port}").geturl()
-
-
-def migrate_to_21(url: str) -> None:
-    """Create the last schema whose functions did not check their callers."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(migration, "pending", lambda _engine, version: steps("postgres")[version:21])
-        patch.setattr(migration, "check", lambda *_: None)
-        migrate_postgres(url)
 
 
 def finish_jobs(url: str) -> None:
@@ -300,7 +296,7 @@ def test_permission_error_names_the_role_and_the_missing_privilege(url: str, cre
 def test_role_with_the_documented_worker_privileges_can_run_jobs_without_extra_grants(
     url: str, raw: Raw, create_role: CreateRole, grants: str, created: str
 ):
-    migrate_to_21(url)
+    migrate_to(url, LAST_SCHEMA_WITHOUT_CHECKS)
     if created == "after the upgrade":
         migrate_postgres(url)
     role = create_role(grants.replace("{group}", create_role(WORKER)))
@@ -356,7 +352,7 @@ def test_database_roles_have_the_same_access_after_a_dump_and_restore(
 
 @pytest.mark.slow
 def test_upgrade_does_not_wait_for_open_transactions_of_workers(url: str, raw: Raw, monkeypatch: pytest.MonkeyPatch):
-    migrate_to_21(url)
+    migrate_to(url, LAST_SCHEMA_WITHOUT_CHECKS)
     raw.execute("select relet.retire(0, 1)")  # Creating the missing partitions would have to wait.
     monkeypatch.setattr(migration, "RETRY_TIMEOUT_US", 0)
     monkeypatch.setattr(migration, "pending", lambda _engine, version: steps("postgres")[version:22])

@@ -16,6 +16,7 @@ from relet.store.db.tables import (
     check,
     checked_version,
     pending,
+    scripts,
     table_names,
     view_names,
 )
@@ -81,10 +82,11 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
     done = 0
     while True:
         try:
-            if not _run_next_step(db, report):
+            completed = _run_next_script(db, report)
+            if not completed:
                 _close_to_public_roles(db)
                 return done
-            done += 1
+            done += completed
             deadline = clock.steady() + RETRY_TIMEOUT_US
         except Contended as error:
             if clock.steady() > deadline:
@@ -113,8 +115,8 @@ def _create_schema(connection: DeadlineConnection, schema: str) -> None:
         connection.execute(f'create schema if not exists "{schema}"'.encode())
 
 
-def _run_next_step(db: PostgresDbConnection, report: Report | None) -> bool:
-    """Run the first pending migration step. Returns False if there is none."""
+def _run_next_script(db: PostgresDbConnection, report: Report | None) -> int:
+    """Create the tables of a new store, or run the first pending step. Returns the number of steps that this completes."""
     schema = db.address.schema
     with db.write() as tx, tx.connection.extended_deadline(STEP_TIMEOUT_US):
         connection = tx.connection
@@ -125,16 +127,18 @@ def _run_next_step(db: PostgresDbConnection, report: Report | None) -> bool:
         missing = pending("postgres", present)
         if not missing:
             check("postgres", present, floor, db.url)
-            return False
+            return 0
         refuse_old_workers(tx, floor, missing)
-        step = missing[0]
+        script, completed = scripts("postgres", missing)[0]
         _create_schema(connection, schema)
-        for text in (_TABLE, step.text):
+        for text in (script, _TABLE):
             connection.execute(for_postgres(text, schema).encode())
         record = for_postgres("insert into relet.schema_version select %s, %s, relet.now_us()", schema)
-        connection.execute(record.encode(), (step.version, step.floor))
+        for step in completed:
+            connection.execute(record.encode(), (step.version, step.floor))
         if present == 0:  # Workers create the later partitions. Here, that would take more locks after the step's work.
             connection.execute(for_postgres("select relet.ensure_partitions()", schema).encode())
     if report:
-        report(step)
-    return True
+        for step in completed:
+            report(step)
+    return len(completed)
