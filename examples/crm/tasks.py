@@ -46,7 +46,7 @@ def import_contacts(ctx: Context, pages: int) -> None:
         ctx.cost("0.01")
         contacts = range(page * CONTACTS_PER_PAGE, (page + 1) * CONTACTS_PER_PAGE)
         app.enqueue_many(write_back.call(Score(customer_id, contact)) for contact in contacts)
-        ctx.checkpoint(page + 1)
+        ctx.checkpoint(page + 1, may_snooze=True)
 
 
 @app.chunk_task(size=50, wait="3s", customer="{scores.customer_id}", limits=[one_writer])

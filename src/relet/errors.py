@@ -246,9 +246,10 @@ class Verdict(ReletError):
 
 
 class Halted(BaseException):
-    """Raised inside a task's plain function to stop it, as after a timeout, a cancel or a deploy's grace period.
+    """Raised inside a task to end its run, as after a timeout, a cancel or a deploy's grace period.
 
-    A child process gets it at once, and a thread after the setting `cancel_grace`.
+    A plain function gets it at once in a child process, and after the setting `cancel_grace` in a thread. The methods
+    `ctx.raise_if_cancelled`, `ctx.checkpoint` and `take` raise it too.
     `except Exception` does not catch it, so clean up in a `finally` block. If you catch it, raise it again.
     """
 

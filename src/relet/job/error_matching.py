@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 
-from relet.errors import JobCancelled, JobFailed, StepFailed, UsageError, Verdict
+from relet.errors import Halted, JobCancelled, JobFailed, StepFailed, UsageError, Verdict
 from relet.formats.moment import ends_at
 from relet.formats.textsafe import members_of
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
@@ -93,10 +93,13 @@ def error_matches(error: BaseException, include: ErrorTypes, exclude: ErrorTypes
 
 
 def leaf_errors(error: BaseException) -> Iterator[BaseException]:
-    """Yield the error itself or, for an exception group, all of its members recursively."""
+    """Yield the error itself or, for an exception group, all of its members recursively.
+
+    A `Halted` that a method of `Context` has raised stands for its cause, such as a `Snooze`.
+    """
     members = members_of(error)
     if not members:
-        yield error
+        yield error.__cause__ if isinstance(error, Halted) and error.__cause__ is not None else error
     for member in members:
         yield from leaf_errors(member)
 

@@ -1,10 +1,11 @@
 """`ctx.limits[…].take()` counts each request of a job or a step against a rate."""
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Context, Flow, Limit
+from relet import App, AsyncFlow, Context, Flow, Limit, Reject
 from relet.errors import UsageError
 from relet.testing import Harness
 from tests.support.units import SECOND
@@ -17,7 +18,7 @@ CRM = Limit("crm", rate="2/min", per="{customer_id}")
 class Import:
     """A task that makes one request for each page, and records the minute of each."""
 
-    def __init__(self, app: App, *, saves: bool = False, reads: bool = False) -> None:
+    def __init__(self, app: App, *, saves: bool = False, reads: bool = False, may_snooze: bool = True) -> None:
         self.starts: list[int] = []
         self.requests: list[tuple[int, int]] = []
         began_at = app.clock.now()
@@ -29,7 +30,7 @@ class Import:
                 ctx.limits["crm"].take()
                 self.requests.append((customer_id, (app.clock.now() - began_at) // (60 * SECOND)))
                 if saves:
-                    ctx.checkpoint(page + 1)
+                    ctx.checkpoint(page + 1, may_snooze=may_snooze)
 
         self.task = load
 
@@ -37,9 +38,9 @@ class Import:
         return [minute for customer, minute in self.requests if customer == customer_id]
 
 
-@pytest.mark.parametrize("saves", [False, True])
-def test_job_that_cannot_resume_sleeps_until_the_rate_has_room(app: App, t: Harness, saves: bool):
-    load = Import(app, saves=saves)
+@pytest.mark.parametrize("options", [{"saves": True, "reads": True, "may_snooze": False}, {"saves": True}, {}])
+def test_job_that_may_not_or_cannot_resume_sleeps_until_the_rate_has_room(app: App, t: Harness, options):
+    load = Import(app, **options)
     job = load.task.enqueue(7, 5)
 
     t.run_until_idle()
@@ -49,13 +50,68 @@ def test_job_that_cannot_resume_sleeps_until_the_rate_has_room(app: App, t: Harn
 
 def test_job_at_a_checkpoint_gives_up_its_slot_and_repeats_no_request(app: App, t: Harness):
     load = Import(app, saves=True, reads=True)
-    app.limits["crm"].set(key=8, rate="3/min")
+    app.limits["crm"].set(key=8, rate="4/min")
     load.task.enqueue(7, 5)
     load.task.enqueue(8, 3)
 
     t.run_until_idle(skip_ahead=True)
 
     assert (load.starts, load.minutes(7), load.minutes(8)) == ([0, 0, 2, 4], [0, 0, 1, 1, 2], [0, 0, 0])
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_snooze_of_a_checkpoint_passes_a_handler_that_skips_bad_rows(app: App, t: Harness, is_async: bool):
+    sent: list[tuple[int, int]] = []
+
+    def send(ctx: Context, customer_id: int) -> None:
+        for row in range(ctx.last_checkpoint(int, default=0), 5):
+            with suppress(Exception):
+                ctx.checkpoint(row, may_snooze=True)
+                ctx.limits["crm"].take()
+                sent.append((ctx.epoch, row))
+
+    async def send_async(ctx: Context, customer_id: int) -> None:
+        for row in range(await ctx.alast_checkpoint(int, default=0), 5):
+            with suppress(Exception):
+                await ctx.acheckpoint(row, may_snooze=True)
+                await ctx.limits["crm"].atake()
+                sent.append((ctx.epoch, row))
+
+    job = app.task(limits=[CRM], max_attempts=1)(send_async if is_async else send).enqueue(7)
+    t.run_until_idle(skip_ahead=True)
+
+    assert (job.state, sent) == ("succeeded", [(1, 0), (1, 1), (2, 2), (2, 3), (3, 4)])
+
+
+def test_checkpoint_does_not_snooze_in_a_transaction_or_over_an_error(app: App, t: Harness):
+    @app.task(limits=[CRM], max_attempts=1)
+    def sync(ctx: Context, customer_id: int) -> None:
+        ctx.last_checkpoint(int)
+        ctx.limits["crm"].take(2)
+        with app.transaction():
+            ctx.checkpoint(1, may_snooze=True)
+        try:
+            raise Reject("bad row")
+        finally:
+            ctx.checkpoint(2, may_snooze=True)
+
+    job = sync.enqueue(7)
+    t.run_until_idle()
+
+    assert job.state == "dead"
+
+
+def test_checkpoint_of_a_step_does_not_snooze(app: App, t: Harness):
+    load = Import(app, saves=True, reads=True)
+
+    @app.task(limits=[CRM])
+    def sync(flow: Flow, customer_id: int) -> None:
+        flow.step(app.task(name="pages")(load.task.fn).call(customer_id, 3))
+
+    sync.enqueue(7)
+    t.run_until_idle(skip_ahead=True)
+
+    assert (load.starts, load.minutes(7)) == ([0], [0, 0, 1])
 
 
 def test_jobs_that_wait_for_a_worker_do_not_starve_a_running_job(app: App, t: Harness):

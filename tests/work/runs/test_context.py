@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from relet import Cancel, Context, Fire, current
+from relet import Context, Fire, current
 from relet.context.context import MAX_LOG_LINES, enter
 from relet.context.run_info import RunInfo
-from relet.errors import LeaseLost, UsageError
+from relet.errors import Halted, LeaseLost, UsageError
 from relet.job.job import Fired
 from relet.store.port.values import JobProgress, JobUsage, LogLine
 
@@ -33,6 +33,9 @@ class FakeBackend:
 
     def note(self, note: Any) -> None:
         self.notes.append(note)
+
+    def record_interruption(self, error: Exception) -> Exception:
+        return error
 
     def stop_reason(self) -> str | None:
         return self.reason
@@ -87,7 +90,7 @@ def test_cancellation_check_raises_lease_lost_after_the_worker_loses_its_lease(
 ) -> None:
     backend.is_lost, backend.reason = True, "taken back"
     assert ctx.lease.remaining == 0.0
-    with pytest.raises(LeaseLost):
+    with pytest.raises(Halted):
         ctx.raise_if_cancelled()
 
 
@@ -98,7 +101,7 @@ def test_cancellation_check_raises_with_the_reason_once_the_job_is_cancelled(
     assert not ctx.cancelled
     backend.reason = "enough"
     assert ctx.cancelled
-    with pytest.raises(Cancel, match="enough"):
+    with pytest.raises(Halted, match="enough"):
         ctx.raise_if_cancelled()
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from relet import App, Cancel, Context, Flow, Reject, Snooze, State
 from relet.clock import ManualClock
+from relet.errors import Halted
 from relet.job.outcome import Ended
 from relet.store.port.values import LogLine
 from relet.testing import relet_test
@@ -96,7 +97,7 @@ def hiding_async(function):
 
 
 def swallow_the_stop(ctx):
-    with suppress(Cancel):
+    with suppress(Halted):
         ctx.raise_if_cancelled()
 
 

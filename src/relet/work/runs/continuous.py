@@ -64,11 +64,11 @@ def _begin_pass(run: Run, observer: PassObserver) -> Outcome | None:
 def _end_pass(run: Run, value: Any, observer: PassObserver) -> Outcome | None:
     """Return None to run another pass, or the job's outcome to end the loop.
 
-    The loop ends if the job was asked to stop, or if the function returned a `Verdict` such as `Snooze`.
+    The loop ends if the job was asked to stop or interrupted, or if the function returned a `Verdict` such as `Snooze`.
     """
     if run.stop is not None:
         return run.outcome_if_stopped()
-    if isinstance(value, Verdict):
+    if isinstance(value, Verdict) or run.interruption is not None:
         return run.returned(value)
     observer.end_pass(run)
     return None
