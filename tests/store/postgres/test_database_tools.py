@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -119,13 +120,13 @@ def test_check_covers_every_sequence(raw: Raw):
     assert set(re.findall(r"'relet\.(\w+_seq)'", str(source))) == {name for (name,) in sequences}
 
 
-def become_copy(raw: Raw, schema: str = "relet") -> None:
-    raw.execute(f"update {schema}.origin set marker_id = 1".encode())
+def become_copy(raw: Raw) -> None:
+    raw.execute("update relet.origin set marker_id = 1")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("schema", ["relet", "shop_jobs"])
-def test_opening_a_copy_advances_all_sequences(pg_url: str, schema: str):
+def test_opening_a_store_advances_all_sequences(pg_url: str, schema: str):
     url = f"{pg_url}?schema={schema}"
     migrate_postgres(url)
     names = ["event_seq", "order_seq", "ready_seq", "inbox_id_seq"]
@@ -142,12 +143,64 @@ def test_opening_a_copy_advances_all_sequences(pg_url: str, schema: str):
         raw.execute(f"insert into {schema}.inbox (task) values ('post')".encode())
         for name in names:
             raw.execute(f"alter sequence {schema}.{name} restart".encode())
-        become_copy(raw, schema)
         assert [name for (name,) in raw.execute(behind)] == names
 
         app.open_store().close()
 
         assert raw.execute(behind).fetchall() == []
+
+
+def fall_behind(store: PostgresStore, raw: Raw) -> None:
+    put_new(store)
+    raw.execute("alter sequence relet.ready_seq restart")
+    assert names_behind(raw)
+
+
+def test_reconnecting_advances_the_sequences_before_the_next_job(store: PostgresStore, raw: Raw):
+    fall_behind(store, raw)
+    others = "from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+    raw.execute(f"select pg_terminate_backend(pid, 10000) {others} and backend_type = 'client backend'".encode())
+
+    put_new(store)
+
+    assert raw.execute("select seq from relet.ready order by job_id").fetchall() == [(1,), (2,)]
+
+
+def test_opening_leaves_sequences_alone_that_are_ahead(url: str, store: PostgresStore, raw: Raw):
+    put_new(store)
+    raw.execute("select setval('relet.ready_seq', 5000)")
+
+    open_postgres(url).close()
+
+    assert raw.execute("select last_value from relet.ready_seq").fetchone() == (5000,)
+
+
+@pytest.mark.slow
+def test_locked_table_postpones_the_check_of_sequences_to_the_next_connection(url: str, store: PostgresStore, raw: Raw):
+    fall_behind(store, raw)
+    with raw.transaction():
+        raw.execute("lock table relet.event")
+        open_postgres(url).close()
+        assert names_behind(raw)
+
+    open_postgres(url).close()
+
+    assert not names_behind(raw)
+
+
+@pytest.mark.slow
+def test_opening_waits_for_another_process_that_advances_the_sequences(url: str, store: PostgresStore, raw: Raw):
+    fall_behind(store, raw)
+    has_waited = "select from pg_locks where locktype = 'advisory' and clock_timestamp() > waitstart + '300ms'"
+    with ThreadPoolExecutor() as threads, raw.transaction():
+        raw.execute("select pg_advisory_xact_lock(hashtext('relet sequences'), 'relet.job'::regclass::integer)")
+        opening = threads.submit(open_postgres, url)
+        until(lambda: opening.done() or raw.execute(has_waited).fetchall())
+        assert not opening.done()
+        raw.execute("select setval('relet.ready_seq', 5000)")
+    opening.result().close()
+
+    assert raw.execute("select last_value from relet.ready_seq").fetchone() == (5000,)
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ from relet.runtime.threads import Thread
 from relet.store.db.call_timer import REPLY_TIMEOUT_US, current_timer, steady
 from relet.store.db.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import DeadlineConnection, is_connection_lost, probe, translate
+from relet.store.postgres.connection import USE_RELET_SETTINGS, DeadlineConnection, is_connection_lost, probe, translate
 
 GRACE_US = 500 * MS
 """How long to wait for the other hosts once a writable host is found. A reply that arrives later is still used."""
@@ -41,6 +41,7 @@ The highest timeline must be forgotten eventually, because a server may have bee
 UNKNOWN = 0
 """The placeholder for a timeline that the server does not report, as on some hosted variants of PostgreSQL."""
 _CONTENDED = ("40", "55P03", "57014")
+_READ_COMMITTED = b"set transaction isolation level read committed; "
 
 
 class Hosts:
@@ -212,19 +213,40 @@ def restart_leases(connection: DeadlineConnection, schema: str, timeline: int) -
     with _if_supported():
         if _query_number(connection, failover_statement("timeline_known", schema)) != timeline:
             adopt = failover_statement("timeline_adopt", schema).replace(b":n", b"%d" % timeline)
-            connection.execute(b"set transaction isolation level read committed; " + adopt)
+            connection.execute(_READ_COMMITTED + adopt)
+
+
+def repair_sequences(connection: DeadlineConnection, schema: str) -> None:
+    """Advance the sequences that logical replication has left behind the rows. Raises psycopg.Error.
+
+    New jobs and events would otherwise sort before older ones. A replica that began as a physical clone cannot be told
+    from its original, so every new connection checks.
+    """
+    settings = _READ_COMMITTED + USE_RELET_SETTINGS + b"; "
+    with _if_supported():
+        try:
+            count = failover_statement("sequences_count_behind", schema)
+            behind = _query_number(connection, settings + b"set local lock_timeout = '100ms'; " + count)
+        except psycopg.errors.LockNotAvailable:
+            return  # A locked table, as in a migration, must not keep processes from connecting.
+        if behind:
+            connection.execute(settings + failover_statement("sequences_advance", schema))
 
 
 def _query_number(connection: DeadlineConnection, sql: bytes) -> int:
-    return int(connection.execute(sql).fetchall()[0][0])
+    """Return the number that the last of these statements selects."""
+    cursor = connection.execute(sql)
+    while cursor.nextset():
+        pass
+    return int(cursor.fetchall()[0][0])
 
 
 @contextmanager
 def _if_supported() -> Generator[None]:
     """Ignore errors such as a missing SQL function, schema or write privilege in the `with` block.
 
-    The block either checks for a failover, or renews the workers' leases after one. Skipping the renewal is safe. A
-    connection that lacks the means for it cannot take jobs away from workers with expired leases either.
+    The block either checks for a new server, or repairs the store after a switch. Skipping that is safe. A connection
+    that lacks the means for it can neither add jobs nor take them away from workers with expired leases.
     """
     try:
         yield

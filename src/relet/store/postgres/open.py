@@ -23,17 +23,10 @@ def open_postgres(
         with db.in_use():
             db.ready(writes=False)  # Connect without retries, so that an unreachable server fails fast.
             retry_after_disconnect(SystemClock(), verify, db)
-            retry_after_disconnect(SystemClock(), _prepare_copy, db)
     except BaseException:
         db.release()
         raise
     return PostgresStore(db)
-
-
-def _prepare_copy(db: PostgresDbConnection) -> None:
-    """Advance the sequences that logical replication has left behind, before anything draws from them."""
-    with db.single_read() as tx:
-        tx.all("origin_prepare_copy")
 
 
 def migrate_postgres(url: str, report: Report | None = None) -> int:

@@ -33,6 +33,14 @@ with adopted as (
 update relet.session set lease_until = relet.lease_clock() + lease_us
 where ended_at is null and exists (select 1 from adopted);
 
+-- name: sequences_count_behind
+-- Count the sequences that a sample of the rows is ahead of.
+select count(*) from relet.sequences_behind(100);
+
+-- name: sequences_advance
+-- Among concurrent callers, the first does this and the others wait for it.
+select relet.advance_sequences();
+
 -- name: server_facts
 -- Return a server's time, whether it is in recovery, whether it is read-only, and its version.
 select (extract(epoch from clock_timestamp()) * 1000000)::int8, pg_is_in_recovery(),

@@ -3,9 +3,6 @@
 -- name: origin_is_copy
 select relet.is_copy();
 
--- name: origin_prepare_copy
-select relet.prepare_copy();
-
 -- name: origin_record_database
 -- Record the database in which workers run. Before PostgreSQL 15, `pg_upgrade` does not keep that id. The migration does
 -- not record it, because test suites clone a migrated database.
