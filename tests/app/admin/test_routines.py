@@ -1,15 +1,18 @@
 """Test declaring and managing routines, with real workers."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App, Context, Retry
-from relet.errors import DefinitionError, NotFound, Refused
+from relet.errors import DefinitionError, NotFound, Refused, UsageError
 from relet.maintain.schedules import FireSchedules
+from relet.rules.schedules.recurrence import Recurrence
 from tests.support.units import HOUR
 from tests.support.waiting import until
 
@@ -154,6 +157,7 @@ def needs_more(path: str) -> None: ...
         ({"every": "1s", "cron": "* * * * *"}, "either an interval or a cron expression"),
         ({"every": "soon"}, "'soon' is not a duration"),
         ({"tz": "Europe/Oslo"}, "tz has no effect without every= or cron="),
+        ({"every": "1d", "tz": "Europe/Oslo"}, "every= cannot be combined with tz=.*use cron="),
         ({"overlap": "replace"}, "overlap='replace'"),
         ({"depends_on": "fetch"}, r"Pass a list of names: \['fetch'\]"),
         ({"depends_on": ["same"], "name": "same"}, "cannot depend on itself"),
@@ -165,6 +169,27 @@ def test_invalid_options_are_rejected_when_a_scheduled_task_is_declared(given: d
 
     with pytest.raises(DefinitionError, match=message):
         App("sqlite:///:memory:").routine(**given)(same)
+
+
+def test_interval_with_a_time_zone_is_refused_for_a_schedule(app: App) -> None:
+    report = app.task(name="report")(lambda: None)
+    with pytest.raises(UsageError, match="use cron="):
+        app.schedules.upsert("daily", report.call(), every="1d", tz="Europe/Oslo")
+    with pytest.raises(UsageError, match="use cron="):
+        app.schedules.upsert_by_name("daily", "report", {}, every="1d", tz="UTC")
+    assert app.schedules.list() == []
+
+
+def test_stored_interval_with_a_time_zone_runs_and_keeps_its_times_without_the_zone(app: App, tmp_path: Path) -> None:
+    report = app.task(name="report")(lambda: None)
+    definition = app.schedules.definition("daily", "report", {}, {}, {"every": "1d"})
+    with closing(app.open_store()) as store:
+        store.put_schedule(replace(definition, rule=Recurrence(every_us=24 * HOUR, tz="Europe/Oslo")), "ann")
+    with worker(app, tmp_path):
+        until(lambda: app.schedules["daily"].status().successes == 1)
+    next_at = app.schedules["daily"].status().next_due_at
+
+    assert app.schedules.upsert("daily", report.call(), every="1d").status().next_due_at == next_at
 
 
 def test_scheduled_task_is_rejected_if_its_function_requires_arguments_or_an_option_is_unknown() -> None:

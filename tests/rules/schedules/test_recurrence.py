@@ -32,8 +32,8 @@ def test_interval_schedule_is_due_at_whole_intervals_after_its_reference_time() 
     assert stored_and_read(rule).next_after(NOON + YEAR) == rule.next_after(NOON + YEAR)
 
 
-def test_interval_is_unaffected_by_daylight_saving_time() -> None:
-    rule = Recurrence.of(every="1d", tz="Europe/Oslo", anchor_at=NOON)
+def test_stored_interval_with_a_time_zone_is_unaffected_by_daylight_saving_time() -> None:
+    rule = stored_and_read(Recurrence(every_us=DAY, tz="Europe/Oslo", anchor_at=NOON))
     due = [NOON + n * DAY for n in range(366)]
     assert [rule.next_after(each) for each in due[:-1]] == due[1:]
 

@@ -25,12 +25,18 @@ MINUTE = 60 * SECOND
 
 
 def schedule(
-    name: str = "report", *, every: Any = 60, cron: str = "", tz: str = "UTC", catchup: Any = "latest", **fields: Any
+    name: str = "report",
+    *,
+    every: Any = 60,
+    cron: str = "",
+    tz: str = "UTC",
+    catchup: Any = "latest",
+    **fields: Any,
 ) -> Schedule:
     mode = fields.pop("mode", Mode.SCHEDULED)
     rule = None
     if mode is Mode.SCHEDULED:
-        rule = Recurrence.of(every=None if cron else every, cron=cron or None, tz=tz, catchup=catchup)
+        rule = Recurrence.of(cron=cron, tz=tz, catchup=catchup) if cron else Recurrence.of(every=every, catchup=catchup)
     about = {"kind": ScheduleKind.ROUTINE, "task": "t", **fields}
     return Schedule(name=name, mode=mode, rule=rule, **about)
 

@@ -80,7 +80,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         *,
         every: Duration | None = None,
         cron: str | None = None,
-        tz: str = "UTC",
+        tz: str | msgspec.UnsetType = msgspec.UNSET,
         catchup: Catchup = "latest",
         jitter: Duration = 0,
         anchor_at: int = 0,
@@ -92,7 +92,14 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         if every is None and cron is not None:
             parse(cron)
-        zone_of(tz)
+        if tz is not msgspec.UNSET:
+            zone_of(tz)
+            if every is not None and cron is None:
+                raise UsageError(
+                    "every= cannot be combined with tz=, because an interval has a fixed length and does not follow "
+                    f"a time zone's clocks. To run at a local time, use cron=, as in cron='0 6 * * *', tz={tz!r}. "
+                    "Otherwise remove tz=."
+                )
         every_us = 0 if every is None else to_us(every, name="every")
         if every is not None and not every_us:
             raise UsageError(f"every=0 is not valid, because the interval must not be zero. Use {_EXAMPLES}.")
@@ -100,7 +107,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return cls(
             every_us=every_us,
             cron=cron or "",
-            tz=tz,
+            tz="UTC" if tz is msgspec.UNSET else tz,
             catchup=catchup,
             jitter_us=jitter_us,
             anchor_at=anchor_at,
