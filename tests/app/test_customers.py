@@ -54,6 +54,38 @@ def test_call_names_the_customer(app, t, given, read):
     assert sorted(seen, key=str) == sorted([read, "5"], key=str)
 
 
+@pytest.mark.parametrize("template", ["{customer_id}", "{account.id}"])
+def test_none_in_the_template_lets_the_job_inherit_a_customer(app, t, template):
+    seen = []
+
+    @app.task(customer=template)
+    def mail(ctx: Context, customer_id: int | None = None, account: dict[str, int] | None = None) -> None:
+        seen.append(ctx.customer)
+
+    mail.enqueue()
+    t.run_until_idle()
+    run_as_customer(app, t, 7, lambda: app.enqueue_many([mail.call(), mail.call(None), mail.call(8, {"id": 8})]))
+    assert sorted(seen, key=str) == ["7", "7", "8", None]
+
+
+def test_none_in_the_template_of_a_call_leaves_the_customer_to_the_task(app, t):
+    @app.task(customer="{customer_id}")
+    def mail(ctx: Context, customer_id: int, reseller_id: int | None = None) -> str | None:
+        return ctx.customer
+
+    jobs = [mail.options(customer="{reseller_id}").enqueue(7, reseller_id) for reseller_id in (None, 8)]
+    t.run_until_idle()
+    assert [job.result() for job in jobs] == ["7", "8"]
+
+
+def test_job_whose_template_names_no_customer_does_not_prevent_a_pause(app, t):
+    @app.task(customer="{customer_id}")
+    def mail(account_id: int, customer_id: int | None = None) -> None: ...
+
+    mail.enqueue(7)
+    assert app.customers.pause(7).jobs == 0
+
+
 def test_call_without_a_job_has_the_declared_customer(app):
     probe, seen = declare_probe(app, customer="{n}")
     probe(7)
@@ -254,6 +286,29 @@ def test_pause_is_refused_before_an_undeclared_task_has_a_job(app, t):
 
     with pytest.raises(UsageError, match="does not guess"):
         app.customers.pause(7)
+
+
+@pytest.mark.parametrize("history", [["id", "omitted"], ["omitted"], ["id", "named"], ["named", "id", "named"]])
+def test_pause_is_refused_whatever_the_newest_job_of_an_undeclared_task(app, t, history):
+    declare_probe(app, customer="{n}")
+
+    @app.task
+    def mail(customer_id: int | None = None) -> None: ...
+
+    calls = {"id": mail.call(8), "omitted": mail.call(), "named": mail.options(customer=8).call(8)}
+    for kind in history:
+        app.enqueue_many([calls[kind]])
+        t.play("1s")
+    with pytest.raises(UsageError, match="does not guess"):
+        app.customers.pause(7)
+
+
+def test_pause_accepts_a_task_whose_argument_is_not_an_id(app, t):
+    @app.task
+    def log_visit(client: dict[str, str]) -> None: ...
+
+    log_visit.enqueue({"browser": "Firefox"})
+    assert app.customers.pause(7).jobs == 0
 
 
 def test_pause_is_refused_while_a_schedule_lacks_the_customer_that_its_task_declares(tmp_path):

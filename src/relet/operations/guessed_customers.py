@@ -17,7 +17,7 @@ from relet.job.keys import as_stored
 from relet.job.state import State
 from relet.operations.matching import JobQuery, build_matcher, required_text, scan_jobs
 from relet.operations.operation import Invocation
-from relet.rules.limits.customer import ARGS, CUSTOMER, CUSTOMER_ARGUMENTS, guessed_customer, hold_names
+from relet.rules.limits.customer import ARGS, CUSTOMER, CUSTOMER_ARGUMENTS, guessed_customer, hold_names, lacks_customer
 from relet.rules.monitoring.search import parse_search
 from relet.store.port.rows import JobRow
 
@@ -94,7 +94,8 @@ def _lookalikes(
 def _undeclared_tasks(call: Invocation) -> Iterator[tuple[str, str]]:
     """Yield the tasks whose future jobs seem to have a customer's id only in an argument, each with that argument.
 
-    A task that declares no customer may still inherit one, or get it from its caller. Its newest job shows whether it does.
+    A task that declares no customer may still inherit one, or get it from its caller. One stored job without a
+    customer shows that it does not always.
     """
     tasks = call.app.tasks
     can_inherit = any(task._spec.fair_by for task in tasks.values())
@@ -102,9 +103,9 @@ def _undeclared_tasks(call: Invocation) -> Iterator[tuple[str, str]]:
         name = next((name for name in CUSTOMER_ARGUMENTS if name in task._codec.signature.parameters), None)
         if name is None or task._spec.fair_by is not None:
             continue
-        pages = scan_jobs(call.store, build_matcher(lambda: call.store, JobQuery(task=task.name)), None, limit=1)
-        newest = next((row for page in islice(pages, _MAX_HISTORY_PAGES) for row in page.rows), None)
-        if guessed_customer(newest.args, newest.options)[0] if newest else not can_inherit:
+        pages = scan_jobs(call.store, build_matcher(lambda: call.store, JobQuery(task=task.name)), None)
+        rows = [row for page in islice(pages, _MAX_HISTORY_PAGES) for row in page.rows]
+        if any(lacks_customer(row.args, row.options, name) for row in rows) or not (rows or can_inherit):
             yield task.name, name
 
 
