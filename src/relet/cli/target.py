@@ -41,9 +41,14 @@ def resolve_settings(args: Namespace, out: Output) -> Settings:
     They come from flags, environment variables and files. The App's settings are used instead if `-A` names it, or if
     nothing else names a database.
     """
+    return resolve_settings_and_app(args, out)[0]
+
+
+def resolve_settings_and_app(args: Namespace, out: Output) -> tuple[Settings, App | None]:
+    """Return what `resolve_settings` does, and the App if it was imported for that."""
     settings = Settings.load({"url": args.url, "app": args.app})
     if store_is_configured(args, settings):
-        return settings
+        return settings, None
     from relet.cli.lookup import find_app
 
     try:
@@ -53,13 +58,13 @@ def resolve_settings(args: Namespace, out: Output) -> Settings:
             raise
         # A URL is enough for these commands, and an operator needs them most while the code is broken.
         out.info(f"the App {args.app} could not be loaded, so its settings and tasks are not used")
-        return settings
+        return settings, None
     if found is None:
-        return settings
+        return settings, None
     settings = found.app.settings.override({"url": args.url, "app": args.app})
     origin = "with" if args.url else "from"
     out.info(f"store {settings.whole_url}, {origin} the App in {found.import_path} ({found.rule})")
-    return settings
+    return settings, found.app
 
 
 def store_is_configured(args: Namespace, settings: Settings) -> bool:

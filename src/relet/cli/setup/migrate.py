@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from argparse import Namespace
+from contextlib import suppress
 
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, add_output_flags, add_store_flags
-from relet.cli.target import resolve_settings
+from relet.cli.target import resolve_settings, resolve_settings_and_app
 from relet.records.formatting import plural
 from relet.store.db.tables import SchemaStep
+from relet.store.external_tx.receipts import close_to_public_roles
 from relet.store.schema import SchemaState, bring_up_to_date, read_schema_state
 
 _INSTALL_NEWER = "Next: upgrade Relet here. This version must not write to the newer schema."
@@ -48,7 +50,7 @@ def run_plan(args: Namespace, out: Output) -> None:
 
 
 def run_apply(args: Namespace, out: Output) -> None:
-    url = resolve_settings(args, out).url
+    settings, app = resolve_settings_and_app(args, out)
     is_empty: bool | None = None
 
     def report(step: SchemaStep) -> None:
@@ -59,8 +61,11 @@ def run_apply(args: Namespace, out: Output) -> None:
         if not is_empty:
             out.info(f"step {step.version}: {step.name}: done")
 
-    count = bring_up_to_date(url, report)
-    state = read_schema_state(url)
+    count = bring_up_to_date(settings.url, report)
+    for database in app._databases if app else ():
+        with suppress(Exception), database.connect() as sql:  # `relet doctor` reports what stays open.
+            close_to_public_roles(sql)
+    state = read_schema_state(settings.url)
     out.record({**_record(state), "applied": count}, list)
     done = "Relet's tables were created" if is_empty else f"{plural(count, 'step')} applied"
     out.info(f"{state.engine}: the schema is at version {state.version}; {done}")

@@ -5,26 +5,28 @@ from __future__ import annotations
 from sqlalchemy import (
     BigInteger,
     Column,
+    Connection,
     Index,
     Integer,
     MetaData,
     String,
     Table,
     Text,
+    event,
 )
 from sqlalchemy.dialects.mysql import LONGTEXT
 from sqlalchemy.schema import BLANK_SCHEMA
 
+from relet.contrib.sqlalchemy.engines import sql_on
 from relet.store.external_tx import outbox, receipts
-from relet.store.external_tx.application import (
-    NAME_CHARS,
-)
+from relet.store.external_tx.application import NAME_CHARS
 
 
 def add_tables(metadata: MetaData) -> None:
     """Add the tables `jobs_receipt` and `jobs_outbox` to your metadata, so that your migrations create them.
 
-    They belong in the database's default schema, whichever schema the metadata names.
+    They belong in the database's default schema, whichever schema the metadata names. When they are created on
+    PostgreSQL, the roles of Supabase's Data API lose their access to them.
     """
     if receipts.TABLE in metadata.tables:
         return
@@ -52,3 +54,12 @@ def add_tables(metadata: MetaData) -> None:
         Column("body", long_text, nullable=False),
         schema=BLANK_SCHEMA,
     )
+
+
+# The listener is on the class, because an Alembic revision creates the tables from `Table` objects of its own.
+@event.listens_for(Table, "after_create")
+def close_new_table(table: Table, connection: object, **_details: object) -> None:
+    """Keep a new outbox or table of receipts from Supabase's Data API. A migration that only prints SQL cannot."""
+    is_live_postgres = isinstance(connection, Connection) and connection.dialect.name == "postgresql"
+    if is_live_postgres and table.name in (receipts.TABLE, outbox.TABLE):
+        receipts.close_to_public_roles(sql_on(connection))

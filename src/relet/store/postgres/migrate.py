@@ -20,6 +20,7 @@ from relet.store.db.tables import (
     table_names,
     view_names,
 )
+from relet.store.external_tx import receipts
 from relet.store.postgres.connection import DeadlineConnection
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 
@@ -100,10 +101,14 @@ def migrate(db: PostgresDbConnection, report: Report | None = None) -> int:
 
 def _close_to_public_roles(db: PostgresDbConnection) -> None:
     """Revoke what Supabase's default privileges have granted. `relet doctor` reports what could not be revoked."""
-    tables = ",".join(table_names("postgres") | view_names("postgres"))
+    tables_by_schema = {
+        db.address.schema: table_names("postgres") | view_names("postgres"),
+        "": {receipts.TABLE, receipts.OUTBOX_TABLE},
+    }
     with suppress(StoreError), db.write() as tx:
-        for (revoke,) in tx.all("public_roles_revokes", schema=db.address.schema, tables=tables):
-            tx.connection.execute(revoke.encode())
+        for schema, tables in tables_by_schema.items():
+            for (revoke,) in tx.all("public_roles_revokes", schema=schema, tables=",".join(tables)):
+                tx.connection.execute(revoke.encode())
 
 
 def _create_schema(connection: DeadlineConnection, schema: str) -> None:
