@@ -60,6 +60,6 @@ def add_tables(metadata: MetaData) -> None:
 @event.listens_for(Table, "after_create")
 def close_new_table(table: Table, connection: object, **_details: object) -> None:
     """Keep a new outbox or table of receipts from Supabase's Data API. A migration that only prints SQL cannot."""
-    is_live_postgres = isinstance(connection, Connection) and connection.dialect.name == "postgresql"
-    if is_live_postgres and table.name in (receipts.TABLE, outbox.TABLE):
+    is_ours = table.name in (receipts.TABLE, outbox.TABLE)
+    if is_ours and isinstance(connection, Connection) and connection.dialect.name == "postgresql":
         receipts.close_to_public_roles(sql_on(connection))
