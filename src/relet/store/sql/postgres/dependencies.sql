@@ -54,12 +54,14 @@ where w.job_id = any(:job_ids)
 returning w.job_id, w.edges;
 
 -- name: free_scheduled
+-- tags: from_waiting adds_scheduled
 insert into relet.scheduled (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases)
 select w.job_id, w.run_at, w.queue, w.rank, w.task, w.needs, w.flags, w.epoch, w.attempt, w.crashes, w.suspicions, w.releases
 from unnest(:job_ids) as c(id)
 cross join lateral (select w.* from relet.waiting w where w.job_id = c.id and w.run_at > relet.now_us() limit 1) w;
 
 -- name: free_ready
+-- tags: from_waiting adds_ready
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
 select w.queue, w.rank, relet.next_seq() * case when w.flags & (Flag.RESUMES | Flag.KEEPS_PLACE) = 0 then 1 else -1 end,
        w.job_id, w.task, w.needs, w.flags, w.epoch,
@@ -70,11 +72,13 @@ cross join lateral (
     where w.job_id = c.id and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id) limit 1) w;
 
 -- name: free_postponed
+-- tags: from_waiting adds_scheduled
 insert into relet.scheduled (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases)
 select w.job_id, w.run_at, w.queue, w.rank, w.task, w.needs, w.flags, w.epoch, w.attempt, w.crashes, w.suspicions, w.releases
 from unnest(:job_ids) as c(id) cross join lateral (select w.* from relet.waiting w where w.job_id = c.id limit 1) w;
 
 -- name: free_waiting
+-- tags: removes_waiting
 delete from relet.waiting w where w.job_id = any(:job_ids);
 
 -- name: job_options
@@ -153,6 +157,7 @@ update relet.waiting w set told = Resolution.DONE, resolve_from = null
 where w.job_id = any(:job_ids) returning w.job_id, w.edges;
 
 -- name: part_waiting
+-- tags: from_nowhere adds_waiting
 -- A part of the bulk enqueue in `enqueue.sql`: insert the `waiting` rows of jobs with dependencies. Each row has the
 -- job's number of edges and whether its dependencies are already resolved (`told`).
 , due as materialized (

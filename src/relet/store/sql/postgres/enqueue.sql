@@ -40,6 +40,7 @@ on conflict do nothing
     returning id, task, queue, -priority as rank, needs, created_at, relet.copy_of(args, options, needs) as copy)
 
 -- name: part_due
+-- tags: from_nowhere adds_scheduled adds_ready
 -- Put each job into `scheduled` or `ready` by its due time, which is an absolute time or a delay from now. The ids are
 -- sorted, so a job's index in the arrays is found by binary search, which does not depend on the query plan.
 , due as materialized (
@@ -56,6 +57,7 @@ now as (
     from due d where d.run_at <= d.created_at)
 
 -- name: part_ready
+-- tags: from_nowhere adds_ready
 -- Make all inserted jobs ready at once.
 , now as (
     insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at,
@@ -68,6 +70,7 @@ now as (
 select c.name, c.closed_by, c.close_reason from closed c
 
 -- name: enqueue_one
+-- tags: from_nowhere adds_ready
 -- Enqueue one new job that is due at once. This is the most common call, and costs half as much as the bulk statement.
 with closed as materialized (
     select q.name, case when q.reopen_at <= relet.now_us() then null else q.closed_by end as closed_by, q.close_reason from relet.queue q
@@ -85,6 +88,7 @@ now as (
 select c.name, c.closed_by, c.close_reason from closed c;
 
 -- name: enqueue_single
+-- tags: from_nowhere adds_waiting adds_scheduled adds_ready
 -- Enqueue one job with a unique key or keyed limits, or in the caller's transaction. See `jobs/single_enqueue.py`.
 -- A unique job in a transaction with an old snapshot is not written, and no row is returned. See `unique_known`.
 select outcome, holder, holder_options, notifications
@@ -93,6 +97,7 @@ from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs
 where :key is null or current_setting('transaction_isolation') = 'read committed';
 
 -- name: enqueue_single_once
+-- tags: from_nowhere adds_waiting adds_scheduled adds_ready
 -- Do the same for a job with an idempotency key.
 select outcome, holder, holder_options, notifications
 from relet.enqueue_single_once(:idempotency_key, :id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags,
@@ -160,6 +165,7 @@ left join lateral (
     limit 1) p on true;
 
 -- name: merge_ready
+-- tags: removes_ready adds_ready
 -- Delete and reinsert the job's `ready` row at the same position. A claim with an older snapshot would read the job's
 -- old arguments, and now finds its row deleted instead.
 with gone as (delete from relet.ready r where r.job_id = :job_id returning r.*)

@@ -1,6 +1,7 @@
 -- Maintenance on PostgreSQL. Jobs are partitioned by day, and old days are dropped as whole partitions.
 
 -- name: promote_due
+-- tags: removes_scheduled adds_waiting adds_ready
 -- Move due jobs from `scheduled` to `ready`, earliest due time first. Jobs with keyed limits or fair share go to
 -- `waiting`, where they pass their limits again or get a position. Several workers can share this work, because each
 -- skips the rows that another has locked.
@@ -38,6 +39,7 @@ select n.queue, null::uuid, 0 from now n union all select g.queue, g.job_id, g.f
 select relet.ensure_partitions(older_us => :older_us);
 
 -- name: retire
+-- tags: removes_finished adds_finished
 -- Drop the partitions of the oldest day if it ended more than `:older_us` ago. Return the number of jobs removed.
 select relet.retire(:older_us, 50000);
 
@@ -77,6 +79,7 @@ where coalesce((select 1 from relet.finished f where f.job_id = g.id), (select 1
   and not exists (relet.needed_by(g.id));
 
 -- name: erase_jobs
+-- tags: removes_dead removes_finished
 -- Delete every trace of these ended jobs.
 with finished as (delete from relet.finished where job_id = any(:gone_ids)),
      dead as (delete from relet.dead where job_id = any(:gone_ids)),

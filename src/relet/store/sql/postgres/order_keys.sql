@@ -19,6 +19,7 @@ order by l.key || ''
 for update;
 
 -- name: order_leave
+-- tags: removes_waiting adds_ready
 -- Lock the order keys as `order_lock` does, advance the keys whose next job can become ready at once, and return the
 -- other keys. This statement may miss a job that arrived while it waited for a lock, so only `order_advance` can decide
 -- that a key has no jobs left.
@@ -44,6 +45,7 @@ moved as (
 select l.key from line l where l.key not in (select g.order_key from gone g);
 
 -- name: order_advance
+-- tags: removes_waiting adds_ready
 -- Also make each new head ready if nothing else can block it. If another transaction has locked the first job, that job
 -- is not overtaken. It is not waited for either, because that transaction may need an order key that this one holds.
 -- `order_close` handles such keys.
@@ -92,6 +94,7 @@ cross join lateral (
     select w.job_id from relet.waiting w where w.job_id = j.job_id and coalesce(length(w.order_key), -1) >= 0 and w.epoch > 0 limit 1) w;
 
 -- name: part_ordered
+-- tags: from_nowhere adds_waiting
 -- A part of the bulk enqueue in `enqueue.sql`, for jobs that wait only for their order key, in an enqueue that commits
 -- by itself. The jobs get their positions at once, which saves the trigger's second write of each row. `:nth_integers`
 -- holds each job's index in the call, sorted by job id.

@@ -24,6 +24,7 @@ where w.job_id = any(:job_ids) and w.flags & Flag.FAIR = 0
 returning w.job_id;
 
 -- name: share_free
+-- tags: from_waiting adds_ready
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at, tenant)
 select w.queue, w.rank, c.seq, w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us(), c.tenant
@@ -31,6 +32,7 @@ from unnest(:job_ids, :seq_integers, :tenant_texts) as c(id, seq, tenant)
 cross join lateral (select w.* from relet.waiting w where w.job_id = c.id limit 1) w;
 
 -- name: part_placed
+-- tags: from_nowhere adds_ready
 -- A part of the bulk enqueue in `enqueue.sql`: make all jobs ready at once, each at the `nth` position that its
 -- tenant's group has reserved. The ids are sorted, so a job's index is found by binary search. A group's positions are
 -- found by array index, which does not depend on the query plan either.
@@ -48,6 +50,7 @@ now as (
     cross join lateral (select (:line_integers)[i.n] as n) l)
 
 -- name: part_later
+-- tags: from_nowhere adds_scheduled
 -- A part of the bulk enqueue in `enqueue.sql`: put all jobs into `scheduled`. Jobs that are already due get their
 -- positions at the next check for due jobs.
 , due as materialized (
