@@ -10,11 +10,14 @@ from relet import App, AsyncFlow
 from relet.errors import ReletError
 from relet.introspection.asyncio import (
     context_of,
+    has_gather_ended,
     is_called_by_a_wait,
     is_first_frame,
     is_runnable,
     source_location,
+    task_creator,
     waits_independently,
+    wrap_loop_method,
     wrap_timer_methods,
 )
 from relet.testing import relet_test
@@ -38,6 +41,39 @@ def test_task_is_runnable_unless_it_awaits_a_pending_future(run):
         assert is_runnable(task)
 
     run(check())
+
+
+def test_end_of_a_gather_is_seen_from_its_unfinished_branches(run):
+    async def main():
+        loop = asyncio.get_running_loop()
+        failing, waiting, task = loop.create_future(), loop.create_future(), asyncio.create_task(asyncio.Event().wait())
+        both = asyncio.gather(failing, waiting, task)
+        before = has_gather_ended(waiting), has_gather_ended(task)
+        failing.set_exception(ValueError())
+        with pytest.raises(ValueError):  # noqa: PT011  it has no message
+            await both
+        return before, (has_gather_ended(waiting), has_gather_ended(task))
+
+    assert run(main()) == ((False, False), (True, True))
+
+
+def test_function_that_creates_a_task_is_named(run):
+    seen = []
+
+    def create_task(original, *args, **options):
+        seen.append(task_creator())
+        return original(*args, **options)
+
+    async def main():
+        wrap_loop_method(asyncio.get_running_loop(), "create_task", create_task)
+        await asyncio.gather(asyncio.sleep(0))
+        await asyncio.shield(asyncio.sleep(0))
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.sleep(0))
+
+    run(main())
+    for (creator, through), name in zip(seen, ["gather", "shield", "TaskGroup.create_task"], strict=True):
+        assert (creator.f_code, name in through) == (main.__code__, True)
 
 
 def test_sleeping_task_is_recognized_and_located(run):

@@ -218,3 +218,25 @@ def test_thread_is_halted_while_another_one_sets_a_tracer(when):
     command = [sys.executable, "-c", BESIDE_ANOTHER_TRACER, when]
     ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert (ran.stdout, ran.stderr) == ("halted\n", "")
+
+
+WITHOUT_TRACING = """
+import sys
+from tests.introspection.test_halting import Call, OwnCode, is_library_file, two_effects
+
+def forbid(event, args):
+    if event in ("sys.settrace", "sys.monitoring.register_callback"):
+        raise RuntimeError
+
+call = Call(two_effects)
+call.paused.get()
+sys.addaudithook(forbid)
+print(call.group.halt(OwnCode(two_effects, is_library_file)))
+"""
+
+
+@pytest.mark.slow
+def test_refusal_of_tracing_is_reported():
+    command = [sys.executable, "-c", WITHOUT_TRACING]
+    ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    assert "forbids Python's tracing" in ran.stdout

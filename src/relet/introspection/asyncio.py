@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import inspect
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -58,18 +59,30 @@ def wrap_timer_methods(loop: asyncio.AbstractEventLoop, wrap: Callable[[Schedule
 
 def wrap_loop_method(loop: asyncio.AbstractEventLoop, name: str, wrapper: Callable[..., object]) -> None:
     """Make a method of this loop call `wrapper` with the original and the arguments, if the loop allows that."""
-    with suppress(AttributeError):
-        setattr(loop, name, partial(wrapper, getattr(loop, name)))
+    if getattr(method := getattr(loop, name), "func", None) is not wrapper:
+        with suppress(AttributeError):
+            setattr(loop, name, partial(wrapper, method))
 
 
-def task_creator() -> FrameType | None:
-    """In a wrapper of `create_task`, return the nearest caller outside asyncio, or None for `asyncio.shield`."""
+def task_creator() -> tuple[FrameType | None, set[str]]:
+    """In a wrapper of `create_task`, return the nearest caller outside asyncio, and the names of the functions between."""
+    through: set[str] = set()
     for frame in stack_from(sys._getframe(2)):
         if package_of(frame) != "asyncio":
-            return frame
-        if frame.f_code is asyncio.shield.__code__:
-            break
-    return None
+            return frame, through
+        through.add(frame.f_code.co_qualname)
+    return None, through
+
+
+def has_gather_ended(future: object) -> bool:
+    """Return whether this unfinished future was passed to a `gather` that has already raised or been cancelled."""
+    callbacks: list[tuple[Any, Context]] = list(getattr(future, "_callbacks", None) or ())
+    for callback, _ in callbacks:
+        if getattr(callback, "__qualname__", "") == "gather.<locals>._done_callback":
+            outer = inspect.getclosurevars(callback).nonlocals.get("outer")
+            if outer is not None and outer.done():
+                return True
+    return False
 
 
 def is_called_by_a_wait() -> bool:

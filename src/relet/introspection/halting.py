@@ -11,12 +11,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from threading import get_ident
 from types import CodeType, FrameType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from relet.errors import Halted
 from relet.introspection.frames import module_of, stack_from
 from relet.introspection.own_code import OwnCode
-from relet.introspection.safe_points import may_be_cleaning_up, safe_points
+from relet.introspection.safe_points import has_source, may_be_cleaning_up, safe_points
+from relet.introspection.waits import end_wait
 from relet.runtime.forksafe import ProcessLock
 
 _STACK_TRIES = 10
@@ -57,21 +58,36 @@ class HaltableThreads:
         if self.is_halted:
             _end_watch()
 
-    def halt(self, own_code: OwnCode) -> None:
-        """Make each thread raise `Halted` once, in an own function that it is running now, or in that of the task."""
+    def halt(self, own_code: OwnCode) -> str | None:
+        """Make each thread raise `Halted` once, in an own function that it is running now, or in that of the task.
+
+        End its wait for a subprocess or a coroutine. If a thread cannot be halted, return why.
+        """
         with _LOCK.here():
             if self.is_halted:
-                return
+                return None
             self.is_halted = True
-            for ident, state in self.members.copy().items():
-                if not (stack := _stack_of(ident)):  # It is a greenlet.
-                    continue
-                frames = list(filter(own_code.runs_in, stack))
-                codes = [code for code in (own_code.entry, *(frame.f_code for frame in frames)) if code is not None]
-                _WATCHES[ident] = _Watch(own_code, {id(code): (code, safe_points(code)) for code in codes})
-                # Another tool may occupy or forbid tracing. The thread is then only abandoned.
-                with suppress(Exception):
-                    _start_tracing(state, frames, codes)
+            obstacles = [_halt_thread(ident, state, own_code) for ident, state in self.members.copy().items()]
+        return next(filter(None, obstacles), None)
+
+
+def _halt_thread(ident: int, state: int, own_code: OwnCode) -> str | None:
+    if not (stack := _stack_of(ident)):
+        return "it runs in a greenlet"
+    frames = list(filter(own_code.runs_in, stack))
+    codes = [code for code in (own_code.entry, *(frame.f_code for frame in frames)) if code is not None]
+    _WATCHES[ident] = _Watch(own_code, {id(code): (code, safe_points(code)) for code in codes})
+    is_traced = False
+    with suppress(Exception):  # An audit hook may forbid tracing.
+        is_traced = _start_tracing(state, frames, codes)
+    with suppress(Exception):  # The wait may just have ended.
+        if end_wait(stack, own_code, _raise_halted):
+            return None
+    if not is_traced:
+        return "another tool occupies or forbids Python's tracing"
+    if not codes:
+        return "it runs none of the application's own code"
+    return None if all(map(has_source, codes)) else "its source file is missing or has changed"
 
 
 def _stack_of(ident: int) -> list[FrameType]:
@@ -94,8 +110,12 @@ def _halt_if_safe(frame: FrameType, offset: int) -> None:
     if watch is None or not _is_safe_point(watch, frame.f_code, offset):
         return
     if not any(map(may_be_cleaning_up, filter(watch.own_code.runs_in, stack_from(frame)))):
-        _end_watch()
-        raise Halted
+        _raise_halted()
+
+
+def _raise_halted() -> NoReturn:
+    _end_watch()
+    raise Halted
 
 
 def _end_watch() -> None:
@@ -113,14 +133,15 @@ if sys.version_info >= (3, 12):
     def _tool_named(name: str | None) -> int | None:
         return next((tool for tool in _UNRESERVED_TOOLS if sys.monitoring.get_tool(tool) == name), None)
 
-    def _start_tracing(_state: int, _frames: list[FrameType], codes: list[CodeType]) -> None:
+    def _start_tracing(_state: int, _frames: list[FrameType], codes: list[CodeType]) -> bool:
         if (tool := _tool_named(_TOOL_NAME)) is None:
             if (tool := _tool_named(None)) is None:
-                return
+                return False
             sys.monitoring.use_tool_id(tool, _TOOL_NAME)
             sys.monitoring.register_callback(tool, _INSTRUCTION, _on_instruction)
         for code in codes:
             sys.monitoring.set_local_events(tool, code, _INSTRUCTION)
+        return True
 
     def _on_instruction(code: CodeType, offset: int) -> object:
         """Handle an instruction of watched code. Every thread that runs this code gets here, so most are switched off."""
@@ -150,20 +171,23 @@ else:
         ("_PyEval_SetTrace", ctypes.pythonapi)
     )
 
-    def _change_tracer(change: Callable[..., object], *args: object) -> None:
-        """Make a call that sets a tracer. This never raises, because a callback of ctypes must not.
+    def _change_tracer(change: Callable[..., object], *args: object) -> bool:
+        """Make a call that sets a tracer, and return whether it worked. A callback of ctypes must never raise.
 
         While one such call is in an audit hook, Python refuses the next, and sets that error in the target thread, at
         any instruction of a library. So these calls take turns, and a harmless one goes first, in case a debugger's is
         under way. Nothing needs the lock for long, unless a finalizer waits for the very thread that is waiting here.
         """
         lock = _TRACER_LOCK.here()
+        has_changed = False
         if lock.acquire(timeout=1):
             with suppress(Exception):
                 sys.settrace(sys.gettrace())
             with suppress(Exception):
                 change(*args)
+                has_changed = True
             lock.release()
+        return has_changed
 
     @_CTracer
     def _install_tracer(*_: object) -> int:
@@ -171,10 +195,10 @@ else:
         _change_tracer(sys.settrace, _on_call)
         return 0
 
-    def _start_tracing(state: int, frames: list[FrameType], _codes: list[CodeType]) -> None:
+    def _start_tracing(state: int, frames: list[FrameType], _codes: list[CodeType]) -> bool:
         for frame in frames:
             _trace_frame(frame)
-        _change_tracer(_set_trace, state, _install_tracer, None)
+        return _change_tracer(_set_trace, state, _install_tracer, None)
 
     def _trace_frame(frame: FrameType) -> None:
         frame.f_trace = _on_instruction

@@ -24,6 +24,7 @@ class _Source(NamedTuple):
     statements: dict[int, int]
     """Maps each line of a statement that begins with a safe point to that statement's first line."""
     cleanup_lines: set[int]
+    finally_lines: set[int]
 
 
 def safe_points(code: CodeType) -> frozenset[int]:
@@ -50,6 +51,15 @@ def may_be_cleaning_up(frame: FrameType) -> bool:
     return source is None or frame.f_lineno in source.cleanup_lines
 
 
+def is_in_finally_block(frame: FrameType) -> bool:
+    source = _source_of(frame.f_code)
+    return source is not None and frame.f_lineno in source.finally_lines
+
+
+def has_source(code: CodeType) -> bool:
+    return _source_of(code) is not None
+
+
 def _source_of(code: CodeType) -> _Source | None:
     """Return the source of this code, unless a deploy has replaced its file."""
     source = _read(code.co_filename)
@@ -69,7 +79,8 @@ def _read(file: str) -> _Source | None:
     for statement in (statement for node in nodes for statement in _leading_up_to_finally(node)):
         for line in _lines(statement):
             statements.pop(line, None)
-    return _Source(set(_nested_code(module)), statements, cleanup_lines)
+    finally_lines = {line for node in nodes for part in getattr(node, "finalbody", ()) for line in _lines(part)}
+    return _Source(set(_nested_code(module)), statements, cleanup_lines, finally_lines)
 
 
 def _nested_code(code: CodeType) -> Iterator[CodeType]:

@@ -1,8 +1,11 @@
 """A run whose result can no longer count stops, instead of working beside its retry."""
 
 import asyncio
+import runpy
+import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 from threading import Event
 
 import pytest
@@ -197,3 +200,36 @@ def test_function_may_report_and_return_during_its_grace(app: App):
 
     with app.worker(cancel_grace="1h", emit=lambda event, **_: event == "job.timeout" and timed_out.set()):
         assert slow.enqueue().result(WAIT_SECONDS) == "done"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="Only Linux lists the descendants of a process.")
+def test_programs_of_a_shell_are_killed_with_the_run(app: App, tmp_path):
+    began, ended = tmp_path / "began", Event()
+
+    @app.task
+    def convert() -> None:
+        try:  # The call ends only when `sleep` has closed its output.
+            subprocess.run(["sh", "-c", f"(touch {began}; sleep 600) | cat"], capture_output=True, check=True)
+        finally:
+            ended.set()
+
+    job = convert.enqueue()
+    with app.worker():
+        until(began.exists)
+        job.cancel()
+        assert ended.wait(WAIT_SECONDS)
+
+
+def test_thread_that_cannot_be_halted_is_logged(app: App, tmp_path, caplog):
+    mailer, file = Mailer(), tmp_path / "mail.py"
+    file.write_text("def send_through(send):\n    send()\n")
+    send_through = runpy.run_path(str(file))["send_through"]
+    file.unlink()
+
+    job = plain(app, lambda: send_through(mailer.send)).enqueue()
+    with app.worker():
+        assert mailer.began.wait(WAIT_SECONDS)
+        job.cancel()
+        until(lambda: "cannot be stopped with Halted, because its source file is missing" in caplog.text)
+        assert mailer.finish() == ["mail"]

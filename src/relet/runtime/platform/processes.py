@@ -7,7 +7,12 @@ import os
 import signal
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from threading import Event
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from subprocess import Popen
 
 HAS_POSIX_PROCESSES = hasattr(os, "fork")
 """Whether this system has `fork`, POSIX signals and descriptors that child processes inherit. Windows does not."""
@@ -68,3 +73,16 @@ def wait_interruptibly(event: Event) -> None:
     """Wait until the event is set or Ctrl-C is pressed. Windows handles Ctrl-C only between waits."""
     while not event.wait(None if HAS_POSIX_PROCESSES else 0.2):
         pass
+
+
+def kill_with_descendants(process: Popen[bytes]) -> None:
+    """Kill a subprocess. On Linux, also kill the programs that it has started, such as those of a shell."""
+    family = [process.pid] if process.returncode is None else []
+    for pid in family:
+        with suppress(OSError):
+            for children in Path(f"/proc/{pid}/task").glob("*/children"):
+                family.extend(map(int, children.read_bytes().split()))
+    process.kill()
+    for pid in family[1:]:
+        with suppress(OSError):
+            os.kill(pid, signal.SIGKILL)

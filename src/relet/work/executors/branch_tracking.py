@@ -5,22 +5,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent import futures
+from functools import partial
 from typing import Any
 
 from relet.introspection.asyncio import task_creator, wrap_loop_method
 from relet.introspection.frames import package_of
 from relet.runtime.threads import ThreadPoolExecutor
-from relet.store.connections.caller import current_task
+from relet.store.connections.caller import loop_runs_here
 from relet.store.connections.current import RUNNING
 from relet.work.runs.attempt import Attempt
 from relet.work.runs.branches import Branches
 
 _THREAD_POOLS = (futures.ThreadPoolExecutor, ThreadPoolExecutor)  # noqa: TID251  this only recognizes the class
 """The executors that are known to run a call in a thread of this interpreter. A subclass may pickle it instead."""
+_PASS_ON_CANCELLATION = frozenset({"gather", "wait_for", "TaskGroup.create_task"})
+"""The functions of asyncio whose tasks are cancelled together with the task that waits for them."""
 
 
 def track_branches(loop: asyncio.AbstractEventLoop) -> asyncio.AbstractEventLoop:
-    """Make a new loop record the branches of its runs, and return it."""
+    """Make a loop record the branches of its runs, and return it. This may be repeated."""
     wrap_loop_method(loop, "create_task", _create_task)
     wrap_loop_method(loop, "run_in_executor", _run_in_executor)
     return loop
@@ -43,17 +46,22 @@ def _create_task(create_task: Callable[..., asyncio.Task[Any]], *args: Any, **op
     task = create_task(*args, **options)
     if (run := _current_run()) is None:
         return task
-    creator = task_creator()
-    if creator is not None and package_of(creator) == "relet":  # For example, it runs the function itself.
+    creator, through = task_creator()
+    is_tied = not through.isdisjoint(_PASS_ON_CANCELLATION)
+    if creator is None or (package_of(creator) == "relet" and not is_tied):  # For example, it runs the function itself.
         return task
     branches = _branches_of(run)
     parent = asyncio.current_task(task.get_loop())
-    is_cleanup = parent is not None and parent.cancelling()
-    if creator is None or is_cleanup or parent in branches.foreign_tasks or not run.own_code.runs_in(creator):
-        branches.foreign_tasks.add(task)
-    else:
-        branches.tasks[task] = None
-        task.add_done_callback(branches.tasks.pop)
+    if not is_tied or parent in branches.independent:
+        branches.independent.add(task)
+    if parent is None or "shield" in through or not run.own_code.runs_in(creator):
+        return task
+    if parent not in branches.independent:
+        branches.started[task] = None
+        task.add_done_callback(branches.started.pop)
+    if "gather" in through and not parent.cancelling():  # Cleanup may finish.
+        branches.gathered[task] = parent
+        task.add_done_callback(branches.gathered.pop)
     return task
 
 
@@ -61,12 +69,6 @@ def _run_in_executor(
     run_in_executor: Callable[..., asyncio.Future[Any]], executor: object, func: Callable[..., Any], *args: Any
 ) -> asyncio.Future[Any]:
     run = _current_run() if executor is None or type(executor) in _THREAD_POOLS else None
-    if run is None or current_task() in (branches := _branches_of(run)).foreign_tasks:
+    if run is None or not loop_runs_here():
         return run_in_executor(executor, func, *args)
-    future: asyncio.Future[Any] | None = None
-
-    def is_cancelled() -> bool:
-        return future is not None and future.cancelled()
-
-    future = run_in_executor(executor, branches.call_in_thread, is_cancelled, func, *args)
-    return future
+    return _branches_of(run).call_in_thread(partial(run_in_executor, executor), partial(func, *args))
