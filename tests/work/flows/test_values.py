@@ -104,15 +104,17 @@ def test_argument_whose_keys_would_become_text_is_refused(app: App, t: Harness, 
     ("hint", "value"),
     [(Any, {7: 250}), (dict, {7: 250}), (dict[str, Any], {"a": [{7: 250}]}), (Offer, Offer({7: 250}))],
 )
-def test_step_whose_keys_would_become_text_stops_its_flow(app: App, t: Harness, hint, value):
+@pytest.mark.parametrize("as_child", [False, True])
+def test_result_whose_keys_would_become_text_stops_its_flow(app: App, t: Harness, hint, value, as_child: bool):
     def discounts():
         return value
 
     discounts.__annotations__["return"] = hint
+    task = app.task(discounts)
 
     @app.task
     def checkout(flow: Flow) -> None:
-        flow.step(discounts)
+        (flow.run if as_child else flow.step)(task.call())
 
     job = checkout.enqueue()
     t.run_until_idle()
@@ -128,11 +130,11 @@ def test_hinted_keys_and_the_result_of_a_plain_job_are_accepted(app: App, t: Har
 
     @app.task
     def checkout(flow: Flow):
-        return {8: flow.step(discounts.call())[7]}
+        return {8: flow.step(discounts.call())[7], 9: flow.run(discounts.call(), name="again")[7]}
 
     job = checkout.enqueue()
     t.run_until_idle()
-    assert job.result() == {"8": 250}
+    assert job.result() == {"8": 250, "9": 250}
 
 
 def test_flow_of_0_9_keeps_getting_its_keys_as_text(app: App, t: Harness, bed: Bed):
