@@ -20,7 +20,7 @@ DOCUMENTED = {
     "logging": "record.* record.args record.exc_info record.exc_text record.msecs record.msg",
     "NumPy": "generator.state",
     "prometheus_client": "metric.samples",
-    "psycopg": "successor.autocommit successor.prepare_threshold",
+    "psycopg": "driver.cursor_factory successor.autocommit successor.prepare_threshold",
     "Python": "current_main.__file__ current_main.__spec__ extend.epilog parser.epilog extend.epilog sys.excepthook sys.stderr "
     "sys.stdin sys.stdout",
     "Sentry": "sentry.get_current_scope().span",

@@ -7,6 +7,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.db.backends.signals import connection_created
+from psycopg import sql
 from psycopg.types.string import TextLoader
 
 from relet import Retry
@@ -21,14 +22,14 @@ pytestmark = pytest.mark.slow
 PID = "select pg_backend_pid()"
 STATE = """
 select current_user::text, current_setting('search_path'), current_setting('TimeZone'),
-    coalesce(current_setting('app.tenant', true), ''), to_regclass('pg_temp.scratch') is null,
+    current_setting('work_mem'), to_regclass('pg_temp.scratch') is null,
     (select count(*) from pg_locks where pid = pg_backend_pid() and objid = 4242),
     (select count(*) from pg_listening_channels()), (select count(*) from pg_cursors where name = 'held'),
     (select count(*) from pg_prepared_statements where name = 'mine')
 """
 LEAVE_STATE = """
 create temp table scratch (); listen news; declare held cursor with hold for select 1; prepare mine as select 1;
-select pg_advisory_lock_shared(4242); set app.tenant = 'acme'; set time zone 'Asia/Tokyo'; set search_path = acme;
+select pg_advisory_lock_shared(4242); set work_mem = '77MB'; set time zone 'Asia/Tokyo'; set search_path = acme;
 set role pg_monitor
 """
 SETTINGS = {
@@ -88,6 +89,82 @@ def test_job_gets_a_used_connection_with_a_clean_session(shop, app, kind):
 
     assert [state for _, *state in later] == [first[1:]] * 5
     assert len({pid for pid, *_ in seen}) < len(seen)
+
+
+def with_setting_prepended(execute, statement, *rest):
+    return execute(f"set app.tenant = 'acme'; {statement}", *rest)
+
+
+def through_a_wrapper(cursor):
+    with connection.execute_wrapper(with_setting_prepended):
+        cursor.execute("select 1")
+
+
+SETTERS = {
+    "set local": lambda cursor: cursor.execute("begin; /* tenant */ SET LOCAL app.tenant = 'acme'; commit"),
+    "quoted": lambda cursor: cursor.execute("""set "app.tenant" to 'acme'"""),
+    "parameter": lambda cursor: cursor.execute("select set_config(%s, %s, true)", ["app.tenant", "acme"]),
+    "callproc": lambda cursor: cursor.callproc("set_config", ["app.tenant", "acme", True]),
+    "many": lambda cursor: cursor.executemany("select set_config('app.tenant', %s, true)", [["acme"]]),
+    "driver": lambda cursor: cursor.connection.execute(sql.SQL("set {} = 1").format(sql.Identifier("app", "tenant"))),
+    "wrapper": through_a_wrapper,
+}
+TENANT = f"{PID}, current_setting('app.tenant', true)"
+
+
+@pytest.mark.parametrize(
+    ("shop", "setter"),
+    [*(("defaults", setter) for setter in SETTERS), ("max age", "set local"), ("pool", "set local")],
+    indirect=["shop"],
+)
+def test_custom_setting_is_missing_in_the_next_job(shop, app, setter):
+    def look_and_set():
+        tenant = shop.execute(TENANT)[0][1]
+        SETTERS[setter](connection.cursor())
+        return tenant
+
+    task = declare(shop, "plain", look_and_set)
+    with app.worker(slots=1):
+        assert [result(task) for _ in range(3)] == [None] * 3
+
+
+@pytest.mark.parametrize(("shop", "connections"), [("defaults", 2), ("max age", 1)], indirect=["shop"])
+def test_database_with_policies_gets_reuse_only_on_request(shop, app, connections):
+    shop.sql("create table invoices (); create policy own on invoices using (true)")
+    task = pid_task(shop)
+    try:
+        with app.worker(slots=1):
+            assert len({result(task) for _ in range(2)}) == connections
+    finally:
+        shop.sql("drop table invoices")
+
+
+@pytest.mark.parametrize("shop", ["max age"], indirect=True)
+def test_wrappers_of_connection_created_do_not_pile_up(shop, app):
+    calls = []
+
+    def always(execute, *call):
+        return calls.append("always") or execute(*call)
+
+    def once(execute, *call):
+        return calls.append("once") or execute(*call)
+
+    def set_up(connection, **_signal):
+        connection.execute_wrappers += [always, lambda execute, *call: calls.append("new") or execute(*call)]
+        if not hasattr(connection, "is_set_up"):
+            connection.is_set_up = True
+            connection.execute_wrappers.append(once)
+
+    def query():
+        calls.clear()
+        shop.execute(PID)
+        return sorted(calls)
+
+    task = declare(shop, "plain", query)
+    connection_created.connect(set_up)
+    with app.worker(slots=1):
+        assert [result(task) for _ in range(3)] == [["always", "new", "once"]] * 3
+    connection_created.disconnect(set_up)
 
 
 def test_lock_ends_with_its_job(shop, app):

@@ -47,6 +47,67 @@ def test_job_does_not_inherit_the_django_tenants_schema_of_the_previous_job(
     assert "['public -> a, public', 'public -> b, public']" in output
 
 
+TWO_TENANTS = """
+import sys, threading, django, django.conf
+from psycopg.conninfo import conninfo_to_dict
+
+options = conninfo_to_dict(sys.argv[1])
+database = {"ENGINE": "django_tenants.postgresql_backend", "NAME": options.pop("dbname"), "OPTIONS": options}
+django.conf.settings.configure(
+    DATABASES={"default": database}, INSTALLED_APPS=["django.contrib.contenttypes", "relet.contrib.django"]
+)
+django.setup()
+from django.contrib.contenttypes.models import ContentType
+from django.db import connection
+from django_tenants.utils import schema_context
+from relet.contrib.django import app
+from relet.errors import JobFailed
+
+for number, schema in enumerate("ab"):
+    connection.cursor().execute(
+        f"create schema {schema}; create table {schema}.django_content_type as "
+        f"select {number} as id, 'contenttypes' as app_label, 'contenttype' as model"
+    )
+both = threading.Barrier(2, timeout=30)
+
+@app.task
+def look_up():
+    both.wait()
+    ContentType.objects.get_for_model(ContentType)
+    both.wait()
+    return ContentType.objects.db_manager("default").get_for_model(ContentType).pk
+
+@app.task
+def plain():
+    print("called")
+
+@app.task
+async def awaiting():
+    print("called")
+
+def enqueue(task, schema):
+    with schema_context(schema):
+        return task.enqueue()
+
+jobs = [enqueue(look_up, "a"), enqueue(look_up, "b"), enqueue(plain, "gone"), enqueue(awaiting, "gone")]
+with app, app.worker():
+    print([job.result("60s") for job in jobs[:2]])
+    for job in jobs[2:]:
+        try:
+            job.result("60s")
+        except JobFailed as error:
+            print("dead", job.info().attempts <= 1, "'gone', which does not exist" in str(error))
+"""
+
+
+@pytest.mark.slow
+def test_job_gets_neither_the_public_tables_nor_the_content_types_of_another_tenant(
+    tmp_path: Path, new_migrated_pg_url: str
+) -> None:
+    lines = Folder(tmp_path).python("-c", TWO_TENANTS, new_migrated_pg_url).splitlines()
+    assert ("[0, 1]" in lines, lines.count("dead True True"), "called" in lines) == (True, 2, False), lines
+
+
 # ── The tenant of a job ──
 
 MANUAL = {block.file: block.text for block in blocks_of(ROOT / "docs/reference/frameworks.md")}

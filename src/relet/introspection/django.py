@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
+from collections import UserDict
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial, wraps
 from typing import Any
 
+from relet.errors import ReletError
 from relet.runtime.forksafe import ProcessLock
 
 _WRAPPING_LOCK = ProcessLock()
@@ -83,19 +85,34 @@ def wrap_health_checks(connection: Any, around: Callable[[Any], AbstractContextM
         vars(pool).update(_check=wrapped_check, relet_checks=True)
 
 
-def wrap_new_connections(backend: Any, around: Callable[[Callable[[], Any], Any, Any], Any]) -> None:
-    """Make a backend's class call `around(connect, connection, params)` for a driver's connection. This may be repeated."""
+def wrap_connecting(
+    backend: Any,
+    around_driver: Callable[[Callable[[], Any], Any, Any], Any],
+    around_setup: Callable[[Any], AbstractContextManager[object]],
+) -> None:
+    """Wrap how a backend's class connects. This may be repeated.
+
+    It calls `around_driver(connect, connection, params)` for a driver's connection. All of its setup, including the
+    receivers of `connection_created`, runs in `around_setup(connection)`.
+    """
     if hasattr(backend, "relet_wraps_connections"):
         return
     with _WRAPPING_LOCK.here():
-        usual = backend.get_new_connection
+        usual_driver = backend.get_new_connection
+        usual_setup = backend.connect
 
-        @wraps(usual)
+        @wraps(usual_driver)
         def get_new_connection(self: Any, conn_params: Any) -> Any:
-            return around(partial(usual, self, conn_params), self, conn_params)
+            return around_driver(partial(usual_driver, self, conn_params), self, conn_params)
+
+        @wraps(usual_setup)
+        def connect(self: Any) -> None:
+            with around_setup(self):
+                usual_setup(self)
 
         if not hasattr(backend, "relet_wraps_connections"):
             backend.get_new_connection = get_new_connection
+            backend.connect = connect
             backend.relet_wraps_connections = True
 
 
@@ -119,6 +136,40 @@ def has_used_server_cursor(connection: Any) -> bool:
 def configure_as_new(pool: Any, driver: Any) -> None:
     """Give a connection of Django's pool the time zone and the role that the pool gives to a new one."""
     pool._configure(driver)
+
+
+class _CachePerSchema(UserDict[str, Any]):
+    """A dictionary whose content depends on the caller's schema."""
+
+    def __init__(self, current_schema: Callable[[], str]) -> None:
+        self._current_schema = current_schema
+        self._by_schema: dict[str, dict[str, Any]] = {}
+
+    @property
+    def data(self) -> dict[str, Any]:  # pyright: ignore[reportIncompatibleVariableOverride]  it is never assigned
+        return self._by_schema.setdefault(self._current_schema(), {})
+
+    def clear(self) -> None:
+        self._by_schema.clear()
+
+
+def cache_content_types_per_schema(current_schema: Callable[[], str]) -> None:
+    """Give each schema its own cache of content types. This may be repeated. Raises ReletError if that is impossible."""
+    model = sys.modules["django.contrib.contenttypes.models"].ContentType
+    usual = getattr(model.objects, "_cache", None)
+    if isinstance(usual, _CachePerSchema):
+        return
+    if not isinstance(usual, dict):
+        raise ReletError(
+            "This release of Django caches content types in a way that Relet does not know, so a job could get those of "
+            "another tenant. The job has not run. Upgrade Relet, or use an earlier release of Django."
+        )
+    cache = _CachePerSchema(current_schema)
+    with _WRAPPING_LOCK.here():
+        for each in (*model.__subclasses__(), model):  # A model uses copies of the declared managers.
+            for manager in (*each._meta.local_managers, *each._meta.managers):
+                if getattr(manager, "_cache", None) is usual:
+                    manager._cache = cache
 
 
 def _call_in(block: AbstractContextManager[object], function: Callable[[], object]) -> object:

@@ -3,16 +3,21 @@
 After a job, its psycopg connection is reset and kept as a *spare*. To Django it is closed. When a later job connects with
 the same parameters, it gets that spare, and Django prepares it and sends `connection_created` as for a new connection.
 
+No reset removes a custom setting such as `app.tenant`, which then reads as '' instead of missing, and PostgreSQL cannot
+list such settings. So a connection that may have one is closed. That is a guess, but a wrong one costs only a connection.
+
 A connection through a pooler is left to Django. In transaction mode, a reset would hit the session of another client.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from relet.introspection.django import (
@@ -20,7 +25,7 @@ from relet.introspection.django import (
     detach_driver,
     has_used_server_cursor,
     note_isolation_level,
-    wrap_new_connections,
+    wrap_connecting,
 )
 from relet.runtime.clock import FAR_FUTURE, SECOND, SystemClock, pause
 from relet.runtime.forksafe import ProcessLock
@@ -38,8 +43,16 @@ _RESET = (
     "discard sequences; select pg_catalog.pg_advisory_unlock_all()"
 )
 """Does what DISCARD ALL does, but keeps the plans of triggers and functions, which are slow to make."""
+_INSPECT = "select pg_catalog.pg_backend_pid(), exists (select from pg_catalog.pg_policy)"
+"""Shows whether a pooler is in between, and whether the database has policies of row-level security."""
+_CUSTOM_SETTING = re.compile(
+    r"""set_config"?\s*\((?!\s*'(?:relet\w*\.)?\w+'\s*,)|set\s+(?:local\s+|session\s+)?"?\w+"?\s*\."""
+)
+"""Matches a statement in lower case that may make a custom setting, other than Relet's own."""
 _REUSABLE = "relet_reusable"
 """The attribute of a psycopg connection that holds its `_Reusable`."""
+_ADDED_WRAPPERS = "relet_added_wrappers"
+"""The attribute of a Django connection that holds the execute wrappers which `connection_created` has added."""
 _CLOCK = SystemClock()
 
 
@@ -55,6 +68,7 @@ class _Reusable:
     restore_driver: Callable[[], None]
     opened_at: int
     expires_at: int = FAR_FUTURE
+    may_have_custom_setting: bool = False
 
 
 class _Spares:
@@ -122,7 +136,7 @@ def offer_spares() -> None:
     """Make Django's backend for psycopg 3, if that is loaded, give spares to jobs. This may be repeated."""
     backend: Any = sys.modules.get("django.db.backends.postgresql.base")
     if getattr(backend, "is_psycopg3", False) and hasattr(backend, "DatabaseWrapper"):
-        wrap_new_connections(backend.DatabaseWrapper, _connect)
+        wrap_connecting(backend.DatabaseWrapper, _connect, _replacing_repeated_wrappers)
 
 
 def _connect(connect: Callable[[], Any], connection: Any, params: dict[str, Any]) -> Any:
@@ -142,14 +156,70 @@ def _connect(connect: Callable[[], Any], connection: Any, params: dict[str, Any]
     if not hasattr(driver, _REUSABLE):  # Django's own pool hands a connection out repeatedly.
         from relet.introspection.psycopg import save_client_state
 
-        restore = save_client_state(driver)
         with suppress(Exception):  # The job's first statement reports a lost connection.
-            if int(_run(driver, "select pg_catalog.pg_backend_pid()").get_value(0, 0)) == driver.info.backend_pid:
+            row = _run(driver, _INSPECT)
+            # A policy often reads a setting that a stored function has made, which no statement shows.
+            has_policies = row.get_value(0, 1) == b"t"
+            if int(row.get_value(0, 0)) != driver.info.backend_pid:
+                _POOLERS.add(address)
+            elif not has_policies or _project_asks_for_reuse(connection):
+                driver.cursor_factory = _watching_settings(driver.cursor_factory)
+                restore = save_client_state(driver)
                 reusable = _Reusable(driver, connection.alias, key, connection.isolation_level, restore, opened_at)
                 vars(driver)[_REUSABLE] = reusable
-            else:
-                _POOLERS.add(address)
     return driver
+
+
+def _project_asks_for_reuse(connection: Any) -> bool:
+    return connection.settings_dict["CONN_MAX_AGE"] != 0 or bool(getattr(connection, "pool", None))
+
+
+@cache
+def _watching_settings(cursor_class: Any) -> Any:
+    """Return a subclass that notes custom settings. Django's execute wrappers would miss what is sent past them."""
+
+    class Cursor(cursor_class):
+        def execute(self, query: Any, *args: Any, **options: Any) -> Any:
+            _note_custom_setting(self, query)
+            return cursor_class.execute(self, query, *args, **options)
+
+        def executemany(self, query: Any, *args: Any, **options: Any) -> Any:
+            _note_custom_setting(self, query)
+            return cursor_class.executemany(self, query, *args, **options)
+
+    return Cursor
+
+
+def _note_custom_setting(cursor: Any, query: Any) -> None:
+    text = (query.as_string(cursor) if hasattr(query, "as_string") else str(query)).lower()
+    if "set" in text and _CUSTOM_SETTING.search(text) and (reusable := getattr(cursor.connection, _REUSABLE, None)):
+        reusable.may_have_custom_setting = True
+
+
+@contextmanager
+def _replacing_repeated_wrappers(connection: Any) -> Generator[None]:
+    """Let an execute wrapper that a receiver adds in the block replace the one that it added for an earlier job."""
+    before = connection.execute_wrappers.copy()
+    yield
+    if connection.execute_wrappers == before or RUNNING.get(None) is None:
+        return
+    wrappers: list[Any] = connection.execute_wrappers
+    added = wrappers.copy()
+    for wrapper in before:
+        with suppress(ValueError):
+            added.remove(wrapper)
+    earlier: list[Any] = [old for old in getattr(connection, _ADDED_WRAPPERS, ()) if old in before and old in wrappers]
+    for new in added:
+        if (old := next((each for each in earlier if _origin(each) is _origin(new)), None)) is not None:
+            earlier.remove(old)
+            # The new one takes the old one's place, because an open `execute_wrapper` block removes the last.
+            del wrappers[max(index for index, each in enumerate(wrappers) if each == new)]
+            wrappers[wrappers.index(old)] = new
+    vars(connection)[_ADDED_WRAPPERS] = earlier + added
+
+
+def _origin(wrapper: object) -> object:
+    return getattr(wrapper, "__code__", type(wrapper))
 
 
 def _is_healthy(driver: Any) -> bool:
@@ -183,7 +253,7 @@ def release(connection: Any) -> None:
     # A backend with a pool of its own may have put a proxy around the driver.
     if reusable is None or reusable.driver is not driver or connection.in_atomic_block:
         return
-    if not _reset(connection, reusable):
+    if reusable.may_have_custom_setting or not _reset(connection, reusable):
         driver.close()
     elif not getattr(connection, "pool", None) and _keep(reusable, connection.settings_dict["CONN_MAX_AGE"]):
         detach_driver(connection)
