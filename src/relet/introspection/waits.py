@@ -49,7 +49,10 @@ def _may_end(frames: Sequence[FrameType], own_code: OwnCode) -> bool:
     if any(frame.f_code.co_qualname == "Runner.close" for frame in frames):  # `asyncio.run` is cleaning up.
         return False
     caller = next(frame for frame in frames if package_of(frame) not in (package_of(frames[0]), "uvloop"))
-    return own_code.runs_in(caller) and not any(map(may_be_cleaning_up, filter(own_code.runs_in, frames)))
+    is_own = (
+        own_code.runs_in(caller) or package_of(caller) == "relet"
+    )  # Relet makes the call that `to_thread` was given.
+    return is_own and not any(map(may_be_cleaning_up, filter(own_code.runs_in, frames)))
 
 
 def _halt_instead_of_returning(process: Any, halt: Callable[[], NoReturn]) -> None:

@@ -2,7 +2,9 @@
 
 import asyncio
 import runpy
+import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -219,6 +221,23 @@ def test_programs_of_a_shell_are_killed_with_the_run(app: App, tmp_path):
         until(began.exists)
         job.cancel()
         assert ended.wait(WAIT_SECONDS)
+
+
+@pytest.mark.slow
+def test_process_that_an_async_task_runs_in_a_thread_is_killed(app: App):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(WAIT_SECONDS)
+        program = f"import socket; socket.create_connection({server.getsockname()}).recv(1)"
+
+        @app.task
+        async def convert() -> None:
+            await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], check=True)
+
+        job = convert.enqueue()
+        with app.worker(), server.accept()[0] as connection:
+            connection.settimeout(WAIT_SECONDS)
+            job.cancel()
+            assert connection.recv(1) == b""
 
 
 def test_thread_that_cannot_be_halted_is_logged(app: App, tmp_path, caplog):
