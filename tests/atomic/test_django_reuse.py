@@ -12,6 +12,7 @@ from psycopg.types.string import TextLoader
 
 from relet import Retry
 from relet.errors import JobFailed
+from relet.work.cleanup.django_spares import _has_tested_psycopg
 from tests.atomic.orms import DjangoShop
 from tests.atomic.test_switchovers import address_of_old_primary
 from tests.support.proxy import PostgresProxy
@@ -344,3 +345,15 @@ def test_job_that_only_reads_in_a_block_that_it_leaves_open_succeeds(app, shop):
     task = declare(shop, "plain", read)
     with app.worker(slots=1):
         assert result(task) == 7
+
+
+def test_untested_psycopg_costs_only_the_reuse(shop, monkeypatch, request, caplog):
+    monkeypatch.setattr("psycopg.__version__", "3.1.18")
+    _has_tested_psycopg.cache_clear()
+    request.addfinalizer(_has_tested_psycopg.cache_clear)
+    task = pid_task(shop)
+
+    with shop.app.worker(slots=1):
+        assert result(task) != result(task)
+
+    assert caplog.text.count("was not tested with the installed version 3.1.18") == 1

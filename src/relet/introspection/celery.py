@@ -16,6 +16,10 @@ from functools import cache, partial, wraps
 from importlib import import_module
 from typing import Any, NamedTuple
 
+from relet.introspection.versions import require_tested_version
+
+require_tested_version("celery")
+
 beat: Any = import_module("celery.beat")
 backends: Any = import_module("celery.backends.base")
 bootsteps: Any = import_module("celery.bootsteps")

@@ -1,4 +1,4 @@
-"""Drive libpq without a cursor, and restore a connection's private fields. `pyproject.toml` bounds psycopg's version."""
+"""Drive libpq without a cursor, and restore a connection's private fields. `versions.py` bounds psycopg's version."""
 
 from collections.abc import Callable
 from copy import copy

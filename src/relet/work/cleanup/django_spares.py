@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
+from relet.errors import SettingsError
 from relet.introspection.django import (
     configure_as_new,
     detach_driver,
@@ -27,6 +28,8 @@ from relet.introspection.django import (
     note_isolation_level,
     wrap_connecting,
 )
+from relet.introspection.versions import require_tested_version
+from relet.logs import get_logger
 from relet.runtime.clock import FAR_FUTURE, SECOND, SystemClock, pause
 from relet.runtime.forksafe import ProcessLock
 from relet.runtime.threads import Thread
@@ -141,7 +144,7 @@ def offer_spares() -> None:
 
 def _connect(connect: Callable[[], Any], connection: Any, params: dict[str, Any]) -> Any:
     address = (params.get("host"), params.get("port"))
-    if RUNNING.get(None) is None or address in _POOLERS:
+    if RUNNING.get(None) is None or address in _POOLERS or not _has_tested_psycopg():
         return connect()
     # Only atomic jobs add a timeout. Django applies the isolation level while it connects.
     key = (params | {"connect_timeout": None}, connection.settings_dict["OPTIONS"].get("isolation_level"))
@@ -168,6 +171,16 @@ def _connect(connect: Callable[[], Any], connection: Any, params: dict[str, Any]
                 reusable = _Reusable(driver, connection.alias, key, connection.isolation_level, restore, opened_at)
                 vars(driver)[_REUSABLE] = reusable
     return driver
+
+
+@cache
+def _has_tested_psycopg() -> bool:
+    try:
+        require_tested_version("psycopg")
+    except SettingsError as error:
+        get_logger("relet.integrations").warning("Jobs do not reuse Django's connections. %s", error)
+        return False
+    return True
 
 
 def _project_asks_for_reuse(connection: Any) -> bool:
