@@ -6,6 +6,7 @@ may differ only as the guide on transactions says:
 1. The task's return commits what is pending.
 2. `close()` and a normal exit from `with session:` discard nothing.
 3. A rollback also removes the jobs that were enqueued since the last commit, or in its savepoint.
+4. If such a job has directly followed a commit, the run fails and leaves nothing.
 
 Locks, hooks and the state of a connection do differ, because the task is one transaction. Other tests cover those.
 """
@@ -16,6 +17,7 @@ from pprint import pformat
 import pytest
 from sqlalchemy import event
 
+from relet.errors import JobFailed
 from tests.app.test_django import use_database
 from tests.atomic.orms import ORMS, SCOPED_ORMS, DjangoShop, django_settings
 from tests.atomic.programs import ERRORS, TAKEN, Base, DjangoInterpreter, SessionInterpreter, random_program
@@ -72,6 +74,16 @@ def begin_immediately_on_sqlite(shop):
         event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("begin immediate"))
 
 
+def result_unless_refused(run):
+    """Return None for difference 4."""
+    try:
+        return run.result("100s")
+    except JobFailed as error:
+        if "enqueued right after a commit" not in error.error:
+            raise
+    return None
+
+
 def named(prefix, names):
     return sorted(name.removeprefix(prefix) for name in names if name.startswith(f"{prefix} "))
 
@@ -98,13 +110,18 @@ def test_random_programs_leave_the_same_rows_and_jobs_when_they_are_atomic(shop,
 
     runs = shop.app.enqueue_many(task.call(number) for number in numbers for task in (plain, atomic))
     with shop.app.worker(slots=1, queues=["default"]):
-        rolled_back = {name for run in runs for name in run.result("100s")}
+        results = [result_unless_refused(run) for run in runs]
+    rolled_back = {name for result in results for name in result or ()}
+    refused = {number for number, result in zip(numbers, results[1::2], strict=True) if result is None}
     shop.relay()
 
     rows = [name for (name,) in shop.sql("select name from program_row")]
     jobs = [shop.app.job(job.id).info().args["name"] for job in shop.jobs(send.name)]
     kept_jobs = [name for name in jobs if name not in rolled_back]
     assert len(rows) > len(numbers) < 2 * len(kept_jobs)
+    assert len(refused) < len(numbers) / 4
     for number in numbers:
+        assert number not in refused or named(f"plain {number}", rolled_back), pformat(random_program(number))
         for names in (rows, kept_jobs):
-            assert named(f"atomic {number}", names) == named(f"plain {number}", names), pformat(random_program(number))
+            expected = [] if number in refused else named(f"plain {number}", names)
+            assert named(f"atomic {number}", names) == expected, pformat(random_program(number))

@@ -73,6 +73,7 @@ def test_rollback_after_an_enqueue_does_not_return_the_task_to_relets_role(app, 
         def pay() -> str:
             shop.execute(f"set role {role}")
             shop.commit()
+            shop.db.session.begin()
             shop.enqueue(shop.ship)
             shop.db.session.rollback()
             return shop.execute("select current_user")[0][0]

@@ -108,7 +108,9 @@ def test_write_that_escapes_the_jobs_transaction_is_refused(site, t):
     assert "writes through Django inside ctx.transaction()" in site.app.dead.get(refused.id).error
     assert site.entries() == ["outside"]
     # Once a process has run a flow, every connection has the wrapper that watches flows.
-    assert {wrapper.__module__ for wrapper in connection.execute_wrappers} <= {"relet.work.flows.orm_writes"}
+    assert {wrapper.__module__ for wrapper in connection.execute_wrappers} <= {
+        "relet.store.external_tx.flow_body_writes"
+    }
 
 
 MODELS = """

@@ -32,8 +32,8 @@ def test_commit_and_rollback_of_the_session_act_on_a_savepoint(shop, t):
         shop.write("kept")
         shop.enqueue(shop.ship, 1)
         shop.wait(session.commit())
-        shop.enqueue(shop.ship, 2)
         shop.write("rolled back")
+        shop.enqueue(shop.ship, 2)
         shop.wait(session.rollback())
         shop.enqueue(shop.ship, 3)
         shop.wait(session.close())
@@ -118,6 +118,7 @@ def test_listener_of_after_commit_can_enqueue_in_an_atomic_task(one_shop, t):
         shop.db.session.info["hook"] = lambda: shop.ship.enqueue(1)
         shop.write("payment")
         shop.db.session.commit()
+        shop.write("refund")
         shop.ship.enqueue(2)
         shop.db.session.rollback()
         assert not fails

@@ -6,14 +6,16 @@ from contextvars import Context
 
 import pytest
 from sqlalchemy import NullPool, create_engine, event, text
+from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from relet import App
 from relet.errors import UsageError
-from tests.atomic.orms import AsyncShop, FlaskShop, RolledBack, SqlalchemyShop, with_driver
+from tests.atomic.orms import ASYNC_DRIVERS, AsyncShop, FlaskShop, RolledBack, SqlalchemyShop, with_driver
 
 RAISES = "raises"
 WARNS = "warns"
+LOGS = "logs an error"
 
 
 @pytest.fixture(params=[SqlalchemyShop, AsyncShop], ids=["blocking", "async"])
@@ -43,8 +45,10 @@ def play(shop, session, steps):
 def expecting(caplog, reaction):
     with pytest.raises(UsageError, match="discarded a job of ship") if reaction == RAISES else nullcontext():
         yield
-    warnings = [record.getMessage() for record in caplog.records if record.name == "relet.enqueue"]
-    assert ["a job of ship" in line for line in warnings] == [True] * (reaction == WARNS)
+    records = [record for record in caplog.records if record.name == "relet.enqueue"]
+    levels = {WARNS: ["WARNING"], LOGS: ["ERROR"]}.get(reaction, [])
+    assert [record.levelname for record in records] == levels
+    assert all("a job of ship" in record.getMessage() for record in records)
 
 
 @pytest.mark.parametrize(
@@ -54,7 +58,10 @@ def expecting(caplog, reaction):
         ("write commit read enqueue enqueue", RAISES),
         ("write enqueue", WARNS),
         ("write savepoint enqueue release", WARNS),
-        ("write commit enqueue write rollback", ""),
+        ("write commit enqueue write rollback", LOGS),
+        ("enqueue write rollback", ""),
+        ("write commit begin enqueue write rollback", ""),
+        ("write commit write rollback enqueue rollback", ""),
         ("write commit enqueue raise", ""),
         ("write commit enqueue savepoint write undo commit", ""),
         ("write commit write enqueue rollback", ""),
@@ -87,13 +94,31 @@ def test_async_session_sees_the_exception_that_closes_it(app, tmp_path, caplog, 
         asyncio.run(handle(shop))
 
 
-@pytest.mark.parametrize("steps", ["write commit enqueue write rollback", "write commit enqueue close"])
-def test_atomic_task_may_roll_back_or_close_its_session(shop, t, caplog, steps):
+@pytest.mark.parametrize(
+    ("steps", "jobs"),
+    [
+        ("write commit write enqueue rollback", 0),
+        ("enqueue write rollback", 0),
+        ("write commit begin enqueue write rollback", 0),
+        ("write commit enqueue savepoint write undo", 1),
+        ("write commit enqueue close", 1),
+    ],
+)
+def test_atomic_task_may_roll_back_or_close_its_session(shop, t, caplog, steps, jobs):
     job = shop.task(retry=1)(lambda: play(shop, shop.db.session, steps)).enqueue()
     with expecting(caplog, ""):
         t.run_until_idle()
 
-    assert job.state == "succeeded"
+    assert (job.state, len(t.enqueued(shop.ship))) == ("succeeded", jobs)
+
+
+@pytest.mark.parametrize("steps", ["write commit enqueue write rollback", "write commit read enqueue rollback write"])
+def test_atomic_run_fails_if_a_rollback_discards_the_job_of_a_committed_row(shop, t, steps):
+    job = shop.task(retry=1)(lambda: play(shop, shop.db.session, steps)).enqueue()
+    t.run_until_idle()
+
+    assert "has discarded a job of ship" in job.info().error
+    assert (job.state, shop.entries(), t.enqueued(shop.ship)) == ("dead", [], [])
 
 
 @pytest.mark.parametrize(
@@ -137,6 +162,18 @@ def test_closing_a_connection_with_only_an_enqueue_raises(shared_url):
                 getattr(tx, end)()
         assert (len(app.jobs.list()), engine.pool.checkedout()) == (1, 0)
     engine.dispose()
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_closing_an_async_connection_with_only_an_enqueue_raises_unless_it_has_failed(shared_url, fails):
+    async def handle(ship):
+        async with create_async_engine(with_driver(shared_url, ASYNC_DRIVERS), poolclass=NullPool).connect() as tx:
+            await ship.options(tx=tx).aenqueue()
+            if fails:
+                raise RolledBack
+
+    with App(shared_url) as app, pytest.raises(RolledBack if fails else UsageError):
+        asyncio.run(handle(app.task(name="ship")(lambda: None)))
 
 
 def test_enqueue_beside_uncommitted_writes_is_refused_unless_it_asks_to_be_at_once(shop):

@@ -13,7 +13,7 @@ from sqlalchemy import NullPool, create_engine
 from sqlalchemy.orm import sessionmaker
 
 from relet.contrib.sqlalchemy import Database
-from relet.store.external_tx.sqlalchemy_writes import connection_has_written
+from relet.store.external_tx.sqlalchemy_writes import has_pending_writes
 from tests.atomic.orms import with_driver
 from tests.support import warm
 
@@ -85,10 +85,14 @@ def test_write_through_flask_fails_the_task_although_flask_came_after_the_databa
         site.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{os.getcwd()}/shop.db"
         extension = SQLAlchemy(site)
 
+        class Sale(extension.Model):
+            n = extension.Column(extension.Integer, primary_key=True)
+
         @app.task(atomic=db)
         def sell():
             db.session.commit()
-            extension.session.execute(text("create temp table draft (n integer)"))
+            extension.session.execute(text("select 1"))
+            extension.session.add(Sale(n=1))
 
         with site.app_context():
             extension.session.execute(text("select 1"))
@@ -116,6 +120,23 @@ def test_first_direct_call_leaves_the_commit_to_a_caller_whose_engine_was_bound_
     assert run(tmp_path, program) == "0\n"
 
 
+def test_worker_adds_its_listeners_before_its_first_job(tmp_path):
+    program = """
+        from relet import Flow
+
+        count = app.task(sales)
+
+        @app.task
+        def order(flow: Flow) -> int:
+            return flow.step(count)
+
+        with app.worker():
+            before = class_listeners()
+            print(order.enqueue().result("60s"), class_listeners() == before)
+    """
+    assert run(tmp_path, program) == "0 True\n"
+
+
 @pytest.mark.parametrize("form", [SQL.format, lambda sql, name: sql.format(name).as_string().encode()])
 def test_composed_statements_work_and_count_only_if_they_write(app, pg_url, form):
     engine = create_engine(with_driver(pg_url), poolclass=NullPool)
@@ -123,6 +144,6 @@ def test_composed_statements_work_and_count_only_if_they_write(app, pg_url, form
 
     with closing(engine.connect()) as connection:
         assert connection.exec_driver_sql(form(SQL("select 1 as {}"), Identifier("total"))).scalar() == 1
-        assert not connection_has_written(connection)
+        assert not has_pending_writes(connection)
         connection.exec_driver_sql(form(SQL("create table {} (n integer)"), Identifier("sale")))
-        assert connection_has_written(connection)
+        assert has_pending_writes(connection)

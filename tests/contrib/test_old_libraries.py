@@ -75,7 +75,7 @@ def use_library():
 @pytest.mark.parametrize(
     ("library", "needs"),
     [
-        pytest.param(SQLALCHEMY_1_4, ["SQLAlchemy 2.0"], id="sqlalchemy-1.4"),
+        pytest.param(SQLALCHEMY_1_4, [], id="sqlalchemy-1.4"),
         pytest.param(SQLALCHEMY_1_3, ["SQLAlchemy 1.4"], id="sqlalchemy-1.3"),
         pytest.param(DJANGO_3_2, [], id="django-3.2"),
         pytest.param(DJANGO_WITHOUT_ASGIREF, ["asgiref"], id="django-2"),

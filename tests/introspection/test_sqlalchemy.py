@@ -23,7 +23,6 @@ from relet.introspection.sqlalchemy import (
     flask_engine,
     has_listener,
     keep_default_overflow,
-    listen_to_new_session,
     pool_limit,
     replace_execution_options,
     replace_pool,
@@ -243,14 +242,3 @@ def test_statement_on_the_driver_skips_the_listeners_but_raises_sqlalchemys_erro
 
     assert seen == ["error"]
     engine.dispose()
-
-
-def test_listener_of_a_new_session_comes_last_and_hears_no_other_session():
-    sessions = sessionmaker()
-    calls = []
-    event.listen(sessions, "before_commit", lambda _: calls.append("application"))
-    listen_to_new_session(session := sessions(), "before_commit", lambda _: calls.append("relet"))
-    session.commit()
-    sessions().commit()
-
-    assert calls == ["application", "relet", "application"]

@@ -108,23 +108,6 @@ def test_closing_a_session_discards_writes_only_on_purpose(engine, write, end, s
     assert run(App(), async_work if is_async else work)[0] == state
 
 
-@pytest.mark.parametrize(
-    ("statements", "state"),
-    [
-        ([INSERT.text], "dead"),
-        (["update payments set cents = 1"], "succeeded"),
-        (["create temp table report (n)", "insert into report values (1)"], "succeeded"),
-    ],
-)
-def test_closing_a_connection_fails_the_job_only_if_that_loses_rows(engine, statements, state):
-    def work() -> None:
-        with engine.connect() as connection:
-            for statement in statements:
-                connection.execute(text(statement))
-
-    assert run(App(), work)[0] == state
-
-
 def test_job_does_not_succeed_with_an_uncommitted_enqueue(shared_url):
     engine = create_engine(with_driver(shared_url), poolclass=NullPool)
     session = Session(engine)

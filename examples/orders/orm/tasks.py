@@ -34,7 +34,7 @@ class Entry(Base):
 add_tables(Base.metadata)
 
 engine = create_engine(os.environ.get("ORDERS_DATABASE", "sqlite:///shop.db"))
-sessions = sessionmaker(engine)
+sessions = sessionmaker(engine, close_resets_only=False)
 app = App()
 db = Database(app, sessions)
 

@@ -95,6 +95,14 @@ def calling_frames() -> Iterator[FrameType]:
             yield from stack_from(greenlet.gr_frame)
 
 
+def calling_line(*, outside: tuple[str, ...]) -> str:
+    """Return the file and line of the nearest caller whose module does not begin with one of these prefixes."""
+    for frame in calling_frames():
+        if not frame.f_globals.get("__name__", "").startswith(outside):
+            return f"{frame.f_code.co_filename}:{frame.f_lineno}"
+    return "an unknown line"
+
+
 def current_lines(frame: FrameType) -> tuple[str, int, int, int]:
     """Return a frame's file, the first line of its function, and the first and last line of the running expression."""
     code = frame.f_code

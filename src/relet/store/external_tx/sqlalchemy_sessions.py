@@ -5,13 +5,15 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from sqlalchemy.orm import Session, SessionTransactionOrigin
+from sqlalchemy.orm import Session
 
 from relet.store.external_tx.transactions import kind_of
 
 
 def blocking(source: Any) -> Any:
     """Return the blocking session, connection or engine behind one that may be scoped or async."""
+    if isinstance(source, Session):
+        return source
     if hasattr(source, "session_factory"):
         source = source()
     proxied = (getattr(source, name, None) for name in ("sync_session", "sync_connection", "sync_engine"))
@@ -20,12 +22,6 @@ def blocking(source: Any) -> Any:
 
 def is_async(tx: object) -> bool:
     return kind_of(tx) in ("sqlalchemy async", "sqlalchemy scoped")
-
-
-def is_autobegun(session: Session) -> bool:
-    """Return whether the session is in a transaction that no `begin()` or `begin_nested()` has asked for."""
-    transaction = session.get_nested_transaction() or session.get_transaction()
-    return transaction is not None and transaction.origin is SessionTransactionOrigin.AUTOBEGIN
 
 
 def flask_session_class() -> type[Session] | None:

@@ -14,7 +14,7 @@ from relet.store.connections.current import in_transaction
 from relet.store.external_tx.application import atomic_transaction
 from relet.store.external_tx.django import uncommitted_database
 from relet.store.port.flows import StepRecord, ValueKey, WriteMode
-from relet.work.cleanup.libraries import has_uncommitted_session
+from relet.work.cleanup.libraries import has_pending_session_writes
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -77,8 +77,8 @@ def _other_transaction(app: App) -> str | None:
     """Describe an open transaction of the caller that is not the app's own."""
     if (alias := uncommitted_database()) is not None:
         return f"a transaction on Django's database {alias!r}"
-    if has_uncommitted_session():
-        return "the transaction of a SQLAlchemy session or connection"
+    if has_pending_session_writes():
+        return "a SQLAlchemy session or connection with uncommitted writes"
     if in_transaction() and app._shared_store.transaction is None:
         return "the transaction of another app"
     return None

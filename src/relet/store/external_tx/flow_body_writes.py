@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import cache
 from typing import Any, cast
@@ -12,30 +11,31 @@ from relet.store.external_tx.django import has_django, used_connections
 from relet.store.external_tx.statements import OWN_STATEMENT, changes_rows
 
 
-def watch_orm_writes() -> None:
-    """Watch those of the two libraries that are loaded. Call this in the thread that is about to run a flow."""
-    if "sqlalchemy" in sys.modules:
-        _watch_engines()
+def watch_django_writes() -> None:
+    """Watch Django's connections, if it is loaded. Call this in the thread that is about to run a flow."""
     if has_django():
         _watch_new_connections()
         for connection in used_connections():
             _watch_connection(connection)
 
 
-@cache
-def _watch_engines() -> None:
+def watch_sqlalchemy_writes() -> None:
+    """Watch all engines. That can break a query that is running, so call this once, before the first job."""
     from sqlalchemy import event
     from sqlalchemy.engine import Engine
 
-    event.listen(Engine, "before_cursor_execute", _on_sqlalchemy_statement)
+    event.listen(
+        Engine, "before_cursor_execute", _on_sqlalchemy_statement, retval=True
+    )  # Otherwise it would be wrapped.
 
 
 def _on_sqlalchemy_statement(
-    _connection: object, _cursor: object, sql: object, _params: object, context: Any, _many: bool
-) -> None:
+    _connection: object, _cursor: object, sql: object, params: object, context: Any, _many: bool
+) -> tuple[object, object]:
     # Relet's own statements belong to an enqueue, which the flow has already seen.
     if flow_body() is not None and not (context and context.execution_options.get(OWN_STATEMENT)):
         _before_statement(sql)
+    return sql, params
 
 
 @cache
