@@ -101,7 +101,10 @@ def is_rehearsal() -> bool:
 
 @contextmanager
 def tentative_notes() -> Generator[None]:
-    """Drop the block's notes if it raises. Use this around a transaction that can be refused after its first changes."""
+    """Drop the block's notes on jobs if it raises. The block must not note steps.
+
+    Use this around a transaction that can be refused after its first changes.
+    """
     outer = _OPEN.get()
     inner = Ledger()
     inner.is_rehearsal = is_rehearsal()
@@ -112,4 +115,3 @@ def tentative_notes() -> Generator[None]:
     if outer is not None:
         for effect, job_ids in inner.jobs.items():
             outer.jobs[effect] |= job_ids
-            outer.steps[effect] |= inner.steps[effect]
