@@ -280,6 +280,15 @@ def test_action_spares_a_task_that_declares_no_customer(app, t, action):
     assert ran == [7, 7]
 
 
+def test_declaring_no_customer_ends_the_refusal_for_stored_jobs_too(tmp_path):
+    def push(account_id: int) -> None: ...
+
+    with App(f"sqlite:///{tmp_path}/jobs.db") as before, App(before.url) as after:
+        before.task(push).enqueue(7)
+        after.task(customer=False)(push)
+        assert after.customers.pause(7).jobs == 0
+
+
 def test_pause_is_refused_before_an_undeclared_task_has_a_job(app, t):
     @app.task
     def sync(customer_id: int) -> None: ...

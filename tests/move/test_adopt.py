@@ -4,13 +4,17 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
+import apsw
 import psycopg
 import pytest
 
 from relet import App, Cancel, Flow
+from relet.errors import Refused
+from relet.store.restore import restoring
+from relet.store.sqlite.open import REPLICA_APPLICATION_ID
 from relet.testing import relet_test
 from tests.atomic.orms import ORMS
 from tests.cli.conftest import Cli
@@ -482,6 +486,33 @@ def test_restore_refuses_an_open_store_and_a_file_that_is_no_backup(cli: Cli, ba
 
     assert count_jobs(URL) == 2
     assert not [*Path().glob("*replaced*"), *Path().glob(".relet-restore*")]
+
+
+def test_restore_holds_only_the_flows_from_before_the_backup(cli: Cli, backup: str):
+    backed_up_at = run_sql(f"sqlite:///{backup}", "select backed_up_at from relet.origin")
+
+    cli("restore", backup)
+
+    assert run_sql(URL, "select restored_at from relet.origin") == backed_up_at
+
+
+def test_restore_refuses_a_store_that_is_opened_during_the_copy(backup: str):
+    with (
+        ExitStack() as programs,
+        pytest.raises(Refused, match="Stop the workers"),
+        restoring(Path(backup), Path("jobs.db")),
+    ):
+        programs.enter_context(App(URL))
+
+    assert count_jobs(URL) == 2
+
+
+def test_restore_refuses_the_replica_of_a_cluster_node(cli: Cli, backup: str):
+    with closing(apsw.Connection(backup)) as replica:
+        replica.pragma("application_id", REPLICA_APPLICATION_ID)
+
+    assert "Run relet backup on that node" in cli("restore", backup).err
+    assert count_jobs(URL) == 2
 
 
 def test_restore_refuses_another_stores_backup_and_a_store_that_nothing_names(cli: Cli, backup: str, monkeypatch):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import closing
 
 import pytest
 from starlette.testclient import TestClient
@@ -70,6 +71,38 @@ def test_erases_one_customer_and_keeps_the_other(app, t, sync, bed):
     assert [entry.subject for entry in app.audit() if entry.act == "customers.hold"] == ["77", "77", "", ""]
     again = app.customers.erase(7)
     assert (again.jobs, again.schedules, again.done) == (0, 0, True)
+
+
+def test_erasing_by_an_argument_keeps_the_settings_of_a_customer_with_that_id(app, t, sync, bed):
+    sync.enqueue(7)
+    t.run_until_idle()
+    app.queues["default"].share(7, 3)
+    app.customers.pause(7)
+
+    assert app.customers.erase(7, field="args.order_id").done
+
+    assert bed.rows("select tenant from relet.weight") == bed.rows("select value from relet.hold") == [("7",)]
+
+
+def test_keeps_the_audit_entries_of_a_queue_that_is_named_like_the_customers_schedule(app, t, sync):
+    app.schedules.upsert("nightly", sync.call(7), every="1d")
+    app.queues["nightly"].pause()
+
+    app.customers.erase(7)
+
+    assert [entry.act for entry in app.audit() if entry.subject == "nightly"] == ["queues.pause"]
+
+
+def test_keeps_the_key_of_a_limit_at_which_a_job_still_waits(app, t, sync):
+    sync.enqueue(7)
+    t.run_until_idle()
+    app.limits["crm"].pause(key="7")
+    job = sync.enqueue(7)  # It arrives after the erasure has searched for jobs.
+
+    with closing(app.open_store()) as store:
+        assert store.erase_limit_keys("7").in_use == ("crm",)
+    t.play("1m")
+    assert job.state == "waiting"
 
 
 def test_erases_plans_only_of_limits_that_count_customers(app, t, sync, bed):

@@ -6,7 +6,8 @@ from contextlib import suppress
 import pytest
 
 from relet import App, Flow, Reject, StepFailed
-from relet.errors import ReletError
+from relet.errors import Refused, ReletError
+from relet.store.db.ledger import Effect, Ledger, note, tentative_notes
 from tests.support.actions import act, start_running
 
 TABLES = "job ready scheduled waiting running finished dead edge control unique_key order_line batch step flow outbox"
@@ -119,6 +120,33 @@ def test_dry_run_agrees_with_the_action(app, t, bed, verb, seed):
     dependents = len(ended - {change.id for change in changes if change.done})
     said = [sentence for sentence in preview.effects if "also cancels" in sentence]
     assert said == ([f"This also cancels {dependents} dependent job{'s' * (dependents > 1)}."] if dependents else [])
+
+
+def test_preview_does_not_show_the_effects_of_the_undo_that_it_rehearses(app, t):
+    @app.task(name="work")
+    def work(fails: bool) -> None:
+        if fails:
+            raise Reject("no")
+
+    work.options(after=[work.enqueue(True)]).enqueue(False)
+    t.run_until_idle()
+
+    effects = app.bulk.preview("retry", state="dead", dependents=True).effects
+
+    assert effects
+    assert not [sentence for sentence in effects if "cancels" in sentence]
+
+
+def test_notes_of_a_refused_transaction_are_dropped():
+    ledger = Ledger()
+    with ledger.open():
+        with suppress(Refused), tentative_notes():
+            note(Effect.PLACE_LOST, [b"refused"])
+            raise Refused("no")
+        with tentative_notes():
+            note(Effect.PLACE_LOST, [b"retried"])
+
+    assert ledger.jobs == {Effect.PLACE_LOST: {b"retried"}}
 
 
 BULK = {

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from relet.errors import OutcomeUnknown, StoreError, StoreUnavailable
+from relet.store.postgres.db_connection import statements
 from tests.store.helpers import new
 from tests.store.postgres.conftest import Raw
 from tests.support.proxy import BACKEND, FRONTEND, PostgresProxy
@@ -59,6 +60,21 @@ def test_driver_connection_sees_earlier_writes(db: Any):
     with db.write() as tx:
         add(tx, "a")
         assert stored(tx.connection) == ["a"]
+
+
+def test_streamed_rows_do_not_overtake_earlier_writes(db: Any):
+    counts = statements("relet")["event_counts"]
+    with db.write() as tx:
+        add(tx, "a")
+        (result,) = tx.stream(counts, iter([counts.values({})]), 1)
+        assert result.rows == [("a", 1)]
+
+
+def test_rollback_sends_none_of_the_writes_that_it_discards(db: Any, proxy: PostgresProxy):
+    with suppress(KeyError):
+        write(db, "a", "b", error=KeyError)
+
+    assert proxy.traffic()[0] == 2, "the begin and the rollback"
 
 
 def test_writes_do_not_pile_up(db: Any, proxy: PostgresProxy):

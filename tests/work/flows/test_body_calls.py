@@ -295,19 +295,51 @@ def test_flow_begun_by_0_9_repeats_nothing_and_learns_the_id_of_a_keyed_job(app:
 
 
 @one_engine
-@pytest.mark.parametrize("needs", ["job id", "batch id", "result"])
+def test_flow_begun_by_0_9_is_held_if_it_misses_the_step_for_which_it_passed_a_call(
+    app: App, t: Harness, bed: Bed, mail, done
+):
+    sleeps = ["1h"]
+    job = app.task(lambda_flow(lambda flow: (mail.enqueue("sent"), [*map(flow.sleep, sleeps)]))).enqueue()
+    t.run_until_idle()
+    as_if_saved_by_0_9(bed)
+    sleeps.clear()
+    t.play("1d")
+    assert ("would end, but has not reached" in error_of(job), done) == (True, ["sent"])
+
+
+@one_engine
+def test_hook_learns_which_enqueues_of_a_flow_were_duplicates(app: App, t: Harness, mail):
+    created = []
+
+    @app.around_enqueue
+    def note(enqueue):
+        yield
+        created.extend(job.created for job in enqueue.jobs if job.task == mail.name)
+
+    app.task(lambda_flow(lambda _flow: [mail.options(unique="k", delay="1h").enqueue(text) for text in "ab"])).enqueue()
+    t.run_until_idle()
+    assert created == [True, False]
+
+
+@one_engine
+@pytest.mark.parametrize("needs", ["job id", "batch id", "id of a batch with keys", "result"])
 def test_flow_begun_by_0_9_gets_nothing_invented(app: App, t: Harness, bed: Bed, mail, done, needs: str):
     @app.task
     def charge() -> str:
         done.append("charged")
         return "receipt"
 
-    def enqueue_batch():
+    def enqueue_batch(**options):
         with app.batch() as batch:
-            batch.add(mail.call("charged"))
+            batch.add(mail.options(**options).call("charged"))
         return batch.id
 
-    get = {"job id": lambda: mail.enqueue("charged").id, "batch id": enqueue_batch, "result": charge}[needs]
+    get = {
+        "job id": lambda: mail.enqueue("charged").id,
+        "batch id": enqueue_batch,
+        "id of a batch with keys": lambda: enqueue_batch(idempotency_key="once"),
+        "result": charge,
+    }[needs]
     job = app.task(lambda_flow(lambda flow: (get(), flow.sleep("1h")))).enqueue()
     t.run_until_idle()
     as_if_saved_by_0_9(bed)
