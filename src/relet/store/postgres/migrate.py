@@ -10,6 +10,8 @@ from relet.store.db.floor import refuse_old_workers
 from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_postgres
 from relet.store.db.tables import (
+    OUTBOX_TABLE,
+    RECEIPT_TABLE,
     VERSION_TABLE,
     Inventory,
     Report,
@@ -20,7 +22,6 @@ from relet.store.db.tables import (
     table_names,
     view_names,
 )
-from relet.store.external_tx import receipts
 from relet.store.postgres.connection import DeadlineConnection
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 
@@ -103,7 +104,7 @@ def _close_to_public_roles(db: PostgresDbConnection) -> None:
     """Revoke what Supabase's default privileges have granted. `relet doctor` reports what could not be revoked."""
     tables_by_schema = {
         db.address.schema: table_names("postgres") | view_names("postgres"),
-        "": {receipts.TABLE, receipts.OUTBOX_TABLE},
+        "": {RECEIPT_TABLE, OUTBOX_TABLE},
     }
     with suppress(StoreError), db.write() as tx:
         for schema, tables in tables_by_schema.items():
