@@ -260,7 +260,7 @@ def test_changes_that_a_task_leaves_uncommitted_are_rolled_back(
         t.run_until_idle()
         error = job.info().error
     session.commit()
-    assert (names(engine), "Call session.commit()" in error) == (["red"], not fails)
+    assert (names(engine), "Call its commit()" in error) == (["red"], not fails)
 
 
 @pytest.mark.parametrize(("error", "is_left_open"), [(None, False), (OSError, False), (asyncio.CancelledError, True)])

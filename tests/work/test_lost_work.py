@@ -81,7 +81,7 @@ def test_job_succeeds_only_if_its_session_is_committed(engine, session, write, h
 
     is_saved = hook_ends_with == "commit"
     assert (state, attempts, payments(engine)) == (("succeeded", 1, 1) if is_saved else ("dead", 1, 0))
-    assert is_saved or "session.commit()" in error
+    assert is_saved or "Call its commit()" in error
 
 
 @pytest.mark.parametrize("write", WRITES)
