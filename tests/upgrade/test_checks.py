@@ -1,4 +1,4 @@
-"""`relet doctor` and `relet flows check` name what an upgrade changes for an application of the last release."""
+"""`relet doctor` and `relet flows check` name what an upgrade changes for an application of 0.9.0."""
 
 import json
 from pathlib import Path
@@ -7,12 +7,12 @@ import pytest
 
 from relet.store.schema import read_schema_state
 from tests.docs.pages import ROOT
-from tests.upgrade.sources import LAST_RELEASE, RELEASES, sources_of
+from tests.upgrade.sources import RELEASE_0_9, RELEASES, sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment, deployment
 
 __all__ = ["deployment"]
 
-pytestmark = pytest.mark.system  # The last release comes from git.
+pytestmark = pytest.mark.system  # That release comes from git.
 
 CURRENT = ROOT / "src"
 
@@ -81,7 +81,7 @@ def noted_tasks(findings: dict[str, list[str]]) -> list[str]:
 
 
 def test_commands_name_the_changes_before_and_after_the_migration(deployment: MixedDeployment):
-    old, module = sources_of(LAST_RELEASE), deployment.folder / "shop.py"
+    old, module = sources_of(RELEASE_0_9), deployment.folder / "shop.py"
     module.write_text(SHOP)
     program = "import shop; shop.ask.enqueue(); shop.app.schedules.upsert('s', shop.sync.call(7), every='30d')"
     assert run(deployment, old, "-m", "relet", "migrate")[0] == 0
@@ -93,7 +93,7 @@ def test_commands_name_the_changes_before_and_after_the_migration(deployment: Mi
     assert "this program needs" in findings["schema"][0]
     status, report = run(deployment, CURRENT, *["-m", "relet", "flows", "check", "-A", "shop"])
     assert (status, "flow.round_id" in report, "relet migrate" in deployment.logs[-1].read_text()) == (4, True, True)
-    assert read_schema_state(deployment.url).version == RELEASES[LAST_RELEASE]
+    assert read_schema_state(deployment.url).version == RELEASES[RELEASE_0_9]
 
     assert run(deployment, CURRENT, "-m", "relet", "migrate")[0] == 0
     module.write_text(SHOP.replace("@app.task\ndef sync", "@app.task(customer='{customer_id}')\ndef sync"))
@@ -117,7 +117,7 @@ def test_store_without_an_earlier_release_gets_no_note_on_the_upgrade(deployment
 @pytest.mark.parametrize("code", REFUSED_AT_IMPORT, ids=REFUSED_AT_IMPORT.values())
 def test_both_commands_show_what_is_refused_at_the_import(deployment: MixedDeployment, code: str):
     (deployment.folder / "shop.py").write_text(f"import relet\n{SHOP}\n{code}")
-    assert run(deployment, sources_of(LAST_RELEASE), "-c", "import shop")[0] == 0
+    assert run(deployment, sources_of(RELEASE_0_9), "-c", "import shop")[0] == 0
     assert REFUSED_AT_IMPORT[code] in doctor(deployment)["app"][0]
     assert run(deployment, CURRENT, *["-m", "relet", "flows", "check", "-A", "shop"])[0] == 2
     assert REFUSED_AT_IMPORT[code] in deployment.logs[-1].read_text()

@@ -10,7 +10,7 @@ import pytest
 from relet import App
 from tests.docs.pages import ROOT
 from tests.support.waiting import until
-from tests.upgrade.sources import LAST_RELEASE, sources_of
+from tests.upgrade.sources import RELEASE_0_9, sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment, deployment
 
 __all__ = ["deployment"]
@@ -130,9 +130,9 @@ def shop(deployment: MixedDeployment):
 
 
 @pytest.mark.smoke
-def test_flows_of_the_last_release_repeat_nothing_and_keep_their_reference(shop: Shop, tmp_path: Path):
+def test_flows_of_0_9_repeat_nothing_and_keep_their_reference(shop: Shop, tmp_path: Path):
     shop.install(SHOP)
-    shop.begin_orders(sources_of(LAST_RELEASE))
+    shop.begin_orders(sources_of(RELEASE_0_9))
 
     assert shop.relet("migrate")[0] == 0
     status, report = shop.relet("flows", "check", "-A", "shop")

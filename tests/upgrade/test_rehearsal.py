@@ -1,4 +1,4 @@
-"""Follow the manual from the last release to this one, back, and forward again, under load, and count the effects.
+"""Follow the manual from 0.9.0 to this one, back, and forward again, under load, and count the effects.
 
 Each deploy has a worker of Relet, a worker of Celery and a producer. An order's flow needs two events, and gets one after
 each switch, so that it begins, goes on and ends or is undone under different releases.
@@ -21,12 +21,12 @@ from relet.errors import UsageError
 from tests.docs.pages import ROOT, blocks_of
 from tests.support.postgres import find_binaries
 from tests.support.waiting import WAIT_SECONDS, until
-from tests.upgrade.sources import LAST_RELEASE, sources_of
+from tests.upgrade.sources import RELEASE_0_9, sources_of
 from tests.upgrade.test_side_by_side import MixedDeployment, deployment
 
 __all__ = ["deployment"]
 
-pytestmark = pytest.mark.system  # The last release comes from git.
+pytestmark = pytest.mark.system  # That release comes from git.
 
 CURRENT = ROOT / "src"
 GUIDE = ROOT / "docs/how-to/upgrade.md"
@@ -62,7 +62,7 @@ class Shop:
         self.deployment = deployment
         self.app = app
         """Runs this release, and so must not be used before the migration."""
-        self.old = sources_of(LAST_RELEASE)
+        self.old = sources_of(RELEASE_0_9)
         self.deploy: Deploy | None = None
         self._ledger = deployment.folder / "ledger"
         self._ledger.touch()
@@ -151,7 +151,7 @@ class Shop:
             pytest.fail(f"These effects are missing: {sorted(effects - self.effects().keys())}")
 
     def has_waiting_items(self) -> bool:
-        """Return whether items wait for their chunk, in the store or in a worker of the last release."""
+        """Return whether items wait for their chunk, in the store or in a worker of 0.9.0."""
         return any(
             self.app.jobs.list(task="shop.index", customer="ada", state=state) for state in ("scheduled", "running")
         )
@@ -254,7 +254,7 @@ def test_nothing_is_lost_repeated_or_undone_by_an_upgrade_a_rollback_and_another
     shop.upgrade()
     shop.add_customers("dee", "eve")
     shop.work()
-    with pytest.raises(UsageError, match=r"--field args\.customer_id"):  # This customer has flows of the last release.
+    with pytest.raises(UsageError, match=r"--field args\.customer_id"):  # This customer has flows of 0.9.0.
         customers.pause("cy")
     customers.pause("cy", field="args.customer_id")
     for customer in ("cy", "dee", "eve"):
