@@ -3,6 +3,7 @@
 import os
 import shutil
 import sysconfig
+from pathlib import Path
 from typing import NoReturn
 
 import pytest
@@ -12,6 +13,25 @@ IS_FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
 
 # Debian installs servers here, and an ordinary user's PATH leaves these folders out.
 SERVER_FOLDERS = ("/usr/sbin", "/usr/local/sbin")
+
+CI_PROGRAMS = (
+    "bash",
+    "cc",
+    "chromium-headless-shell",
+    "etcd",
+    "git",
+    "make",
+    "mariadbd",
+    "pgbouncer",
+    "pgbouncer-recent",
+    "redis-server",
+    "systemd-tmpfiles",
+    "tinyproxy",
+)
+"""What `.ci/install-programs --smoke` installs, or finds on any machine that can run it."""
+
+test_runs_in_ci = False
+"""Whether CI can choose the running test. `tests/conftest.py` sets this."""
 
 
 def missing_program(reason: str) -> NoReturn:
@@ -23,6 +43,9 @@ def missing_program(reason: str) -> NoReturn:
 
 def require_program(*names: str) -> str:
     """Return the path of the first of these programs that is installed. Mark a test that calls this as `system`."""
+    if test_runs_in_ci and Path(names[0]).name not in CI_PROGRAMS:
+        advice = "Add this test to NEED_MORE_PROGRAMS in tests/support/tiers.py"
+        pytest.fail(f"{names[0]} is not among the programs of CI. {advice}.", pytrace=False)
     search_path = os.pathsep.join([os.environ.get("PATH", os.defpath), *SERVER_FOLDERS])
     for name in names:
         if path := shutil.which(name, path=search_path):

@@ -64,7 +64,7 @@ async def ticket(flow: AsyncFlow, rounds: int, falls_back: bool) -> int:
 """
 
 
-@pytest.mark.parametrize("rolls_back", [pytest.param(False, marks=pytest.mark.smoke), True])
+@pytest.mark.parametrize("rolls_back", [False, True])
 def test_agent_repeats_nothing_when_the_other_release_resumes_its_flow(
     deployment: MixedDeployment, tmp_path: Path, rolls_back: bool
 ) -> None:

@@ -19,7 +19,6 @@ from tests.store.helpers import new
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.smoke
 def test_threads_that_wait_behind_another_node_do_not_search_the_heap(
     nodes: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ):
@@ -44,7 +43,6 @@ def enqueue_on(url: str, queue: str, count: int) -> list[bytes]:
         return [enqueue_with_retries(store, [new(queue=queue)], ())[0].job_id for _ in range(count)]
 
 
-@pytest.mark.smoke
 def test_enqueues_of_three_nodes_share_log_entries(nodes: LocalCluster):
     """Each call has its own connection, so without the relay it would have an entry of its own."""
     for node in NODES:

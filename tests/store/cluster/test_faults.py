@@ -104,13 +104,11 @@ def traffic(nodes: LocalCluster) -> Iterator[Traffic]:
     assert not made.refused.keys() & kept
 
 
-@pytest.mark.smoke
 def test_writes_continue_when_etcd_leader_is_killed(nodes: LocalCluster, traffic: Traffic):
     nodes.kill_etcd(nodes.leader())
     traffic.wait_for_writes(*NODES)
 
 
-@pytest.mark.smoke
 def test_a_job_that_was_running_on_a_killed_node_is_picked_up_by_a_worker_on_another_node(
     nodes: LocalCluster, traffic: Traffic
 ):
@@ -154,7 +152,6 @@ def test_after_a_power_loss_on_all_nodes_writes_resume_as_soon_as_two_are_back(
     nodes.start(2)
 
 
-@pytest.mark.smoke
 def test_node_without_majority_rejects_writes_and_serves_reads(nodes: LocalCluster, traffic: Traffic, tmp_path: Path):
     nodes.freeze(2)
     nodes.freeze(3)

@@ -82,7 +82,7 @@ def node(faulty: Faulty) -> int:
     return others(faulty.nodes.leader())[0]
 
 
-@pytest.mark.parametrize("fault", [pytest.param(FAULTS[0], marks=pytest.mark.smoke), *FAULTS[1:]])
+@pytest.mark.parametrize("fault", FAULTS)
 def test_enqueue_succeeds_once_although_the_relay_fails(faulty: Faulty, node: int, fault: str):
     queue, term = uuid4().hex, faulty.term(node)
     with App(faulty.nodes.url(node)) as app:
@@ -136,7 +136,6 @@ def outcome_of_garbage(channel: Channel) -> RelayOutcome:
         return msgspec.msgpack.decode(response.read(), type=RelayReply).outcome
 
 
-@pytest.mark.smoke
 def test_relay_answers_only_the_clusters_own_certificates(faulty: Faulty, tmp_path: Path):
     cluster = faulty.nodes.cluster
     with closing(Channel(cluster.addresses[1], client_tls_context(cluster))) as channel:
