@@ -205,6 +205,21 @@ def test_conflict_of_an_enqueue_is_raised_in_every_run(app: App, t: Harness, mai
 
 
 @one_engine
+def test_enqueue_and_emit_of_another_app_go_to_its_store(app: App, t: Harness, bed: Bed, shared_url: str):
+    with App(shared_url) as billing:
+
+        @app.task
+        def order(flow: Flow) -> None:
+            billing.enqueue_by_name("invoice", {})
+            billing.emit("placed")
+
+        job = order.enqueue()
+        t.run_until_idle()
+        assert (job.state, [each.task for each in billing.jobs.list()]) == ("succeeded", ["invoice"])
+        assert (len(app.jobs.list()), bed.rows("select count(*) from relet.event")) == (1, [(0,)])
+
+
+@one_engine
 def test_marked_calls_stay_plain(app: App, t: Harness, mail, done):
     def helper() -> None:  # relet: ok
         mail("def")
@@ -292,6 +307,22 @@ def test_flow_begun_by_0_9_repeats_nothing_and_learns_the_id_of_a_keyed_job(app:
     t.play("1d")
     assert (job.result(0), done) == (str(keyed_id), ["call", "enqueue", "keyed", "late"])
     assert bed.rows("select count(*) from relet.event") == [(1,)]
+
+
+@one_engine
+def test_flow_begun_by_0_9_repeats_no_job_of_an_enqueue_in_which_only_some_have_keys(
+    app: App, t: Harness, bed: Bed, mail, done
+):
+    @app.task
+    def order(flow: Flow) -> None:
+        app.enqueue_many([mail.options(idempotency_key="once").call("keyed"), mail.call("plain")])
+        flow.sleep("1h")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    as_if_saved_by_0_9(bed)
+    t.play("1d")
+    assert (job.state, sorted(done)) == ("succeeded", ["keyed", "plain"])
 
 
 @one_engine

@@ -151,6 +151,26 @@ def test_checkpoint_that_was_rolled_back_changes_no_key(app: App, bank: Bank):
 
 
 @one_engine
+@pytest.mark.parametrize("options", [{"rerun": True}, {"debounce": "1s"}], ids=["rerun", "debounce"])
+def test_job_that_a_second_call_starts_over_gives_new_keys(app: App, t: Harness, bank: Bank, options):
+    errors = [OSError()]
+
+    @app.task(unique="payroll", **options)
+    def payroll(ctx: Context) -> None:
+        if not ctx.last_checkpoint(int, default=0):
+            bank.pay.enqueue("ann")
+            ctx.checkpoint(1)
+        if errors:
+            raise errors.pop()
+
+    job = payroll.enqueue()
+    t.advance("1s")
+    t.run_until_idle()
+    assert payroll.enqueue() == job
+    t.run_until_idle(skip_ahead=True)
+    assert bank.pattern == "ab"
+
+
 def test_each_run_of_a_routine_gives_new_keys(app: App, t: Harness, bank: Bank):
     @app.task
     def payday() -> None:

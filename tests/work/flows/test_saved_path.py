@@ -158,6 +158,32 @@ def test_added_step_in_a_concurrent_branch_runs_once(app: App, t: Harness, shop:
 
 
 @one_engine
+def test_added_step_holds_the_flow_if_an_unfinished_step_has_moved_ahead(app: App, shop: Shop):
+    """A trial passes only over new calls. One that has begun may already have had its effect."""
+    errors = [OSError()]
+
+    @app.task
+    def notify() -> None:
+        if errors:
+            raise errors.pop()
+        shop.done.append("notify")
+
+    def before(flow):
+        flow.step(shop.charge.call())
+        flow.step(notify.call())
+
+    def after(flow):
+        flow.step(shop.mail.call())
+        flow.step(notify.call())
+        flow.step(shop.charge.call())
+
+    job = shop.begin(before)
+    shop.deploy(after)
+    assert "would begin mail, but has not reached charge" in shop.hold_of(job)
+    assert shop.done == ["charge"]
+
+
+@one_engine
 def test_added_step_that_fails_undoes_nothing(app: App, shop: Shop):
     @app.task
     def check_fraud() -> None:
