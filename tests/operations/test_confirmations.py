@@ -7,7 +7,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App, Flow, Reject, chain
-from relet.errors import Refused
+from relet.errors import OutcomeUnknown, Refused
 from tests.support.actions import claim_one, stored_events, work_until_idle
 from tests.support.commands import run_command
 from tests.support.forms import asks, confirm, main_text, submit
@@ -324,6 +324,26 @@ def test_double_click_on_a_confirmation_enqueues_one_copy(app, work, site, done,
     assert [confirm(site, page).status_code for _ in range(2)] == [200, 200]
     work_until_idle(app)
     assert done == [1, 1]
+
+
+@pytest.mark.parametrize(("operation", "copies"), [("jobs.run-again", 1), ("jobs.run-again-matching", 0)])
+def test_form_acts_again_after_an_unknown_outcome_only_if_that_is_safe(app, work, site, operation, copies):
+    """The first request writes nothing, but the dashboard cannot know that. Only a single copy has a fixed id."""
+    job = work.enqueue(1)
+    work_until_idle(app)
+    errors = [OutcomeUnknown("The reply was lost.")]
+
+    @app.around_enqueue
+    def fail_once(_enqueue):
+        if errors:
+            raise errors.pop()
+        yield
+
+    fields = {"id": str(job.id)} if operation == "jobs.run-again" else {"task": "work"}
+    for _ in range(2):
+        page = submit(site, operation, once="form", sure="yes", **fields)
+    assert (errors, len(app.jobs.list(pending=True))) == ([], copies)
+    assert ("had already been sent" in page.text) == (not copies)
 
 
 def test_dashboard_asks_before_it_retries_a_superseded_letter(app, work, site):

@@ -9,6 +9,7 @@ from starlette.testclient import TestClient
 
 from relet import App, Context, Flow, Limit, Reject
 from relet.errors import UsageError
+from tests.support.actions import work_until_idle
 from tests.support.commands import run_command
 from tests.support.forms import asks, confirm, main_text, submit
 from tests.work.flows.conftest import app, bed, flows_postgres, t
@@ -296,6 +297,33 @@ def test_page_asks_first_and_erases_only_the_jobs_that_it_has_counted(shared_url
         app.customers.pause("8")
         confirm(site, submit(site, "customers.erase", value="8"))
         assert app.customers.holds() == []
+
+
+def test_confirmed_erasure_keeps_the_undo_of_a_flow_that_it_has_not_shown(shared_url):
+    with App(shared_url) as app, TestClient(app.dashboard(open_to_all=True), base_url="http://localhost") as site:
+
+        @app.task
+        def register(who: int) -> str:
+            return f"ann@firm{who}.test"
+
+        @app.task
+        def disconnect(email: str) -> None: ...
+
+        @app.task(customer="{who}", retry=1)
+        def connect(flow: Flow, who: int) -> None:
+            flow.step(register.call(who), undo=disconnect)
+            raise NameError("a bug")
+
+        connect.enqueue(7)
+        work_until_idle(app)
+        page = submit(site, "customers.erase", value="7", keep_steps="true")
+        late = connect.enqueue(7)
+        work_until_idle(app)
+        confirm(site, page)
+        assert [job.id for job in app.jobs.list(state="dead")] == [late.id]
+        with closing(app.open_store()) as store:
+            (flow,) = store.insights.flows_by_id([late.id.bytes])
+            assert [job.state for job in store.insights.jobs_by_id([flow.undo_id]).values()] == ["waiting"]
 
 
 def test_command_needs_a_confirmation(shared_url, capsys):

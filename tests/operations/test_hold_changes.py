@@ -84,6 +84,15 @@ def test_pause_outlasts_the_customers_throttle(app: App, t: Harness):
     assert [(hold.rate, hold.until) for hold in app.customers.holds()] == [(None, None)]
 
 
+@pytest.mark.parametrize(("rate", "rates"), [(None, {None, "1/hour"}), ("1/d", {"1/day"})], ids=["pause", "throttle"])
+def test_throttle_from_0_9_stays_beside_a_pause_and_yields_to_a_throttle(app: App, bed: Bed, rate: str | None, rates):
+    """Relet 0.9 stored a throttle under the name that a pause has now."""
+    app.customers.hold("acme", rate="1/h")
+    bed.rows(f"update relet.hold set name = '{hold_name('tenant', 'acme')}'")
+    app.customers.hold("acme", rate=rate)
+    assert {hold.rate for hold in app.customers.holds()} == rates
+
+
 def test_raising_the_rate_of_a_customer_throttle_lets_the_next_job_through_immediately(
     app: App, t: Harness, store: Store
 ):
