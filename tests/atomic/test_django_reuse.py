@@ -7,7 +7,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.db.backends.signals import connection_created
-from psycopg import sql
+from psycopg import IsolationLevel, sql
 from psycopg.types.string import TextLoader
 
 from relet import Retry
@@ -198,6 +198,20 @@ def test_changed_parameters_get_a_new_connection_in_place_of_the_old_one(shop, a
         until(lambda: not is_connected(shop, old))
 
     assert (first, second) == ("a", "b")
+
+
+@pytest.mark.parametrize("shop", ["max age"], indirect=True)
+def test_changed_isolation_level_applies_to_the_next_job(shop, app):
+    @shop.task(atomic=False)
+    def visit(level: str) -> str:
+        connection.settings_dict["OPTIONS"] = {"isolation_level": IsolationLevel[level]}
+        with transaction.atomic():
+            return shop.execute("show transaction_isolation")[0][0]
+
+    with app.worker(slots=1):
+        levels = [visit.enqueue(level).result(WAIT_SECONDS) for level in ("READ_COMMITTED", "SERIALIZABLE")]
+
+    assert levels == ["read committed", "serializable"]
 
 
 def test_idle_worker_keeps_no_connection(shop, app):

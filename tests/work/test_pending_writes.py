@@ -26,10 +26,10 @@ def commit_through_driver(handle):
     (handle.connection() if isinstance(handle, Session) else handle).connection.commit()
 
 
-def in_savepoint(end, statement):
+def in_savepoint(end, *steps):
     def run(handle):
         savepoint = handle.begin_nested()
-        handle.execute(text(statement))
+        play(handle, steps)
         getattr(savepoint, end)()
 
     return run
@@ -44,6 +44,7 @@ COUNTED = {
     "then no row": [INSERT, NO_ROW],
     "before a savepoint": [INSERT, in_savepoint("rollback", "delete from seats")],
     "released savepoint": [NO_ROW, in_savepoint("commit", INSERT)],
+    "before an inner savepoint": [NO_ROW, in_savepoint("commit", INSERT, in_savepoint("rollback", NO_ROW))],
     "after a commit": ["delete from seats where id = 9", lambda handle: handle.commit(), INSERT],
 }
 HARMLESS = {
@@ -52,6 +53,7 @@ HARMLESS = {
     "no row returned": [f"{NO_ROW} returning id", SEATS.delete().where(SEATS.c.id == 9).returning(SEATS.c.id)],
     "duplicate": ["select 1", "insert into seats values (1, 0) on conflict do nothing returning id"],
     "undone savepoint": [NO_ROW, in_savepoint("rollback", INSERT)],
+    "undone outer savepoint": [NO_ROW, in_savepoint("rollback", INSERT, in_savepoint("commit", NO_ROW))],
     "temporary table": ["create temp table picked (id int)", "insert into picked select id from seats"],
     "copied table": ["create temp table picked as select id from seats"],
     "rolled back": [INSERT, lambda handle: handle.rollback(), "select 1"],
