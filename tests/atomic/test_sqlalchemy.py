@@ -66,6 +66,7 @@ def test_commit_of_another_session_is_refused_and_leaves_nothing_in_the_pool(sho
     assert shop.entries() == ["later"]
 
 
+@pytest.mark.smoke  # Only on MariaDB does this rest on the driver's counts alone.
 @pytest.mark.parametrize(
     ("statement", "state"), [("insert into entry values ('x')", "dead"), ("select 1", "succeeded")]
 )
