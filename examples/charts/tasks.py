@@ -41,7 +41,7 @@ class Drawn(msgspec.Struct, frozen=True):
     executor="process",
     timeout="20s",
     memory="1G",
-    retry=Retry(1),
+    retry=Retry(2, on=()),  # With a single attempt, a chart whose worker is killed would become a dead letter.
 )
 def render(key: str, order: Order) -> Drawn:
     """Draw a chart and store it. The specification is untrusted, so the task runs in a process that can be killed.

@@ -25,6 +25,7 @@ from examples.charts.validate import validate
 from examples.charts.verify import image_error, png_size, svg_size
 from relet.testing import Harness, relet_test
 from tests.support.apps import configure
+from tests.support.waiting import until
 
 ROWS = [{"year": 2001, "price": 7.5, "name": "a"}, {"year": 2002, "price": 9, "name": "b"}]
 BAR = {"chart": "bar", "data": ROWS, "x": "name", "y": "price"}
@@ -357,6 +358,7 @@ def test_chart_render_that_never_ends_is_killed_and_the_next_chart_is_still_draw
         never = tasks.render.options(timeout="1s", priority="critical").enqueue("0" * 32, Order(ENDLESS_SPEC, "svg", 1))
         drawn = tasks.render.enqueue(order(BAR).key, order(BAR))
         assert drawn.result("60s").new
+        until(lambda: never.state == "dead")
         refused, chart = web.get(f"/charts/{never.id}"), web.get(f"/charts/{drawn.id}")
     assert (refused.status_code, chart.status_code) == (422, 200)
     assert "exceeded its time or memory limit" in refused.json()["detail"]
