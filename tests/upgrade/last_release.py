@@ -29,6 +29,7 @@ def main(options: list[str]) -> int:
             (release / path).symlink_to(ROOT / path)
         # The common fixtures use private names, and one rename would otherwise stop all tests.
         shutil.copy(ROOT / "tests/conftest.py", release / "tests")
+        shutil.copy(ROOT / "pyproject.toml", release)  # It declares the markers that those fixtures add.
         shutil.copytree(ROOT / "tests/support", release / "tests/support", dirs_exist_ok=True)
         command = [sys.executable, "-m", "pytest", "tests/docs", "tests/examples", "-m", "not system"]
         command += [f"--ignore=tests/docs/{file}" for file in ABOUT_THE_PAGES]
