@@ -327,7 +327,7 @@ def test_shielded_call_that_still_waits_for_a_thread_is_made(app: App):
         await asyncio.gather(asyncio.shield(asyncio.get_running_loop().run_in_executor(pool, closed.set)), fail())
 
     with ThreadPoolExecutor(1) as pool, app.worker():
-        pool.submit(may_start.wait, WAIT_SECONDS)
+        pool.submit(may_start.wait, 2 * WAIT_SECONDS)
         job = sync.enqueue()
         until(lambda: job.state == "dead")
         may_start.set()

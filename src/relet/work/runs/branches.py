@@ -33,6 +33,11 @@ class _ThreadCall:
     thread: HaltableThreads = field(default_factory=HaltableThreads)
 
     @property
+    def is_running(self) -> bool:
+        """Whether a thread has begun the call, and was not halted. A call may also still wait for a busy pool."""
+        return bool(self.thread.members) and not self.thread.is_halted
+
+    @property
     def is_cancelled(self) -> bool:
         return self.future is not None and self.future.cancelled()
 
@@ -89,8 +94,7 @@ class Branches:
 
     def _is_worth_waiting(self) -> bool:
         return any(task.cancelling() for task in (*self.started.copy(), *self.gathered.copy())) or any(
-            (call.is_cancelled or self._has_ended(call.caller)) and not call.thread.is_halted
-            for call in self._calls.copy()
+            call.is_running and (call.is_cancelled or self._has_ended(call.caller)) for call in self._calls.copy()
         )
 
     @property
