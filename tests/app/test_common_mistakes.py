@@ -47,6 +47,18 @@ def test_call_of_a_routine_with_its_own_arguments_is_refused_if_it_can_overlap(
         assert len(app.jobs.list()) == (0 if is_refused else 4)
 
 
+@pytest.mark.parametrize("own_queue", ["default", "serial"])
+def test_call_of_a_routine_in_another_serial_queue_is_refused(app: App, own_queue: str) -> None:
+    """The limit of that queue does not count the scheduled runs."""
+    for name in ("serial", "urgent"):
+        app.queue(name, concurrency=1)
+    bill = app.routine(name="bill", every="1d", queue=own_queue)(lambda: None)
+    with relet_test(app):
+        with pytest.raises(UsageError, match="must not overlap"):
+            bill.options(queue="urgent").enqueue()
+        assert app.jobs.list() == []
+
+
 @pytest.mark.parametrize("is_async", [False, True])
 def test_enqueue_of_a_routine_obeys_overlap(app: App, is_async: bool) -> None:
     bill = app.routine(name="bill", every="1d")(lambda: "billed")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import transaction
+from django.db import connections, transaction
 
 from relet import App, Flow
 from relet.errors import Refused, UsageError
@@ -22,9 +22,18 @@ def apart(tmp_path: Path):
         yield app.open()
 
 
+@pytest.fixture
+def second_database(apart: App, tmp_path: Path):
+    connections.settings["second"] = connections.settings["default"] | {"NAME": str(tmp_path / "second.db")}
+    yield
+    connections["second"].close()
+    del connections["second"]
+    del connections.settings["second"]
+
+
 @contextmanager
-def rolled_back():
-    with suppress(KeyError), transaction.atomic():
+def rolled_back(using: str = "default"):
+    with suppress(KeyError), transaction.atomic(using):
         yield
         raise KeyError
 
@@ -45,6 +54,20 @@ def test_enqueue_waits_for_the_commit_of_another_database(apart: App):
         assert [job.id for job in apart.jobs.list()] == [kept.id]
 
     assert [job.id for job in apart.jobs.list()] == [committed.id, kept.id]
+
+
+@pytest.mark.usefixtures("second_database")
+@pytest.mark.parametrize(("outer", "inner"), [("default", "second"), ("second", "default")])
+def test_enqueue_waits_for_the_commits_of_all_open_databases(apart: App, outer: str, inner: str):
+    task = apart.task(remind)
+    with rolled_back(outer), transaction.atomic(inner):
+        task.enqueue(1)
+    with transaction.atomic(outer):
+        with transaction.atomic(inner):
+            committed = task.enqueue(2)
+        assert apart.jobs.list() == []
+
+    assert [job.id for job in apart.jobs.list()] == [committed.id]
 
 
 def test_duplicate_that_waited_for_the_commit_leads_to_the_first_job(apart: App):

@@ -346,6 +346,17 @@ def test_form_acts_again_after_an_unknown_outcome_only_if_that_is_safe(app, work
     assert ("had already been sent" in page.text) == (not copies)
 
 
+@pytest.mark.parametrize(("second_page", "copies"), [("same", 1), ("reloaded", 2)])
+def test_form_acts_once_even_if_a_live_update_comes_between_two_clicks(app, work, site, second_page, copies):
+    job = work.enqueue(1)
+    work_until_idle(app)
+    fields = {"id": str(job.id), "sure": "yes"}
+    submit(site, "jobs.run-again", once="same", seen_at=job.info().created_at.isoformat(), **fields)
+    page = submit(site, "jobs.run-again", once=second_page, seen_at=app.audit()[0].at.isoformat(), **fields)
+    assert len(app.jobs.list(pending=True)) == copies
+    assert ("had already been sent" in page.text) == (copies == 1)
+
+
 def test_dashboard_asks_before_it_retries_a_superseded_letter(app, work, site):
     keyed = work.options(unique="price", rerun=True)
     old = keyed.enqueue(1, fails=True)

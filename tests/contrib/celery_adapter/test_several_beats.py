@@ -24,8 +24,8 @@ class Site:
         self._stack = stack
         self._started = 0
 
-    def start(self, schedule, scheduler="celery.beat:PersistentScheduler", file=None, **settings):
-        celery = self._stack.enter_context(Celery("shop", loader=LOADER, set_as_current=False))
+    def start(self, schedule, scheduler="celery.beat:PersistentScheduler", file=None, main="shop", **settings):
+        celery = self._stack.enter_context(Celery(main, loader=LOADER, set_as_current=False))
         celery.conf.update(beat_schedule=schedule, result_expires=None, **settings)
         celery.now = lambda: self.now.astimezone(celery.timezone)
         celery.set_current()
@@ -86,6 +86,11 @@ def test_beats_with_different_entries_both_work(site):
     other = {"mail": {"task": "mail", "schedule": timedelta(days=1)}}
     site.tick(site.start(DAILY), site.start(other), hours=24)
     assert site.sent == ["bill", "mail"]
+
+
+def test_celery_apps_with_equal_entries_each_send_their_own(site):
+    site.tick(site.start(DAILY, main="shop"), site.start(DAILY, main="blog"), hours=24)
+    assert site.sent == ["bill"] * 2
 
 
 def test_entry_that_returns_after_a_month_waits_for_its_interval(site):

@@ -101,6 +101,17 @@ def test_delay_tells_calls_apart(bank: Bank, delays: tuple[str, str], cheques: i
     assert len(bank.cheques) == cheques
 
 
+@one_engine
+@pytest.mark.parametrize("option", ["queue", "unique", "order", "tags"])
+def test_option_tells_calls_apart(bank: Bank, option: str):
+    def body(run: int) -> None:
+        for value in ("north", "south") if run == 1 else ("south", "west"):
+            bank.pay.options(**{option: {"region": value} if option == "tags" else value}).enqueue("ann")
+
+    bank.run_twice(body)
+    assert len(set(bank.keys)) == 3
+
+
 def test_enqueue_of_a_killed_run_is_recognized(app: App, t: Harness, bank: Bank):
     @app.task
     def parent() -> None:
