@@ -16,6 +16,7 @@ from relet.formats.secret_values import SecretValues
         ({"options": [{"api_key": 1234567}]}, "no key 1234567", "no key [redacted]"),
         ({"headers": [["Authorization", "abcdefg"]]}, "got abcdefg", "got [redacted]"),
         ({"url": "postgresql://ann:hunter22@db/shop"}, "ann, hunter22", "ann, [redacted]"),
+        ({"password": "hunter22", "api_key": "ab-hunter22-cd"}, "ab-hunter22-cd, hunter22", "[redacted], [redacted]"),
         ({"password": "in"}, "invalid", "invalid"),
         ({"name": "annabel", "max_tokens": 100000}, "annabel 100000", "annabel 100000"),
     ],

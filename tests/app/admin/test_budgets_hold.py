@@ -131,6 +131,21 @@ def test_budget_names_the_missing_price_and_holds_again_once_it_is_known(app: Ap
     assert budget.info().warning == ""
 
 
+def test_new_price_does_not_reopen_a_budget_that_was_used_up_meanwhile(app: App) -> None:
+    app.budget("ai", "2 USD/day", closes=["ai"])
+
+    @app.task(queue="other")
+    def pay(ctx: Context) -> None:
+        ctx.cost(2)
+
+    assert run(app, model_caller(app), 5) == 1
+    assert run(app, pay, 1) == 1
+
+    app.prices[MODEL] = Price(1, 1)
+    write_declarations(app)
+    assert work_off(app) == 0
+
+
 def model_caller(app: App) -> Any:
     @app.task(name="ask", queue="ai")
     def ask(ctx: Context) -> None:

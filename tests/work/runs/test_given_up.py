@@ -115,6 +115,25 @@ def test_thread_of_a_cancelled_job_is_halted_after_its_grace(app: App, declare):
         assert mailer.finish() == ["halted"]
 
 
+def test_thread_of_a_background_task_outlives_the_cancelled_job_that_started_it(app: App):
+    shared = Mailer()
+    kept = []
+
+    @app.task
+    async def work() -> None:
+        kept.append(asyncio.create_task(asyncio.to_thread(shared.send)))
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await asyncio.to_thread(shared.ended.wait, WAIT_SECONDS)  # The job outlasts its grace, and is given up.
+
+    job = work.enqueue()
+    with app.worker():
+        assert shared.began.wait(WAIT_SECONDS)
+        job.cancel()
+        until(lambda: job.state == "cancelled")
+        assert shared.finish() == ["mail"]
+
+
 def test_shared_call_of_cancelled_items_is_halted(app: App):
     mailer = Mailer()
 
