@@ -11,7 +11,8 @@ pytestmark = pytest.mark.slow
 
 COMPUTE = """
 def compute(where):
-    print(where, decimal.Decimal("2.665").quantize(decimal.Decimal("0.01")), 1 / decimal.Decimal(3), flush=True)
+    cents = decimal.Decimal("2.665").quantize(decimal.Decimal("0.01"))
+    print(f"{where} {cents} {1 / decimal.Decimal(3)}\\n", end="", flush=True)  # A log line cannot split one write.
     decimal.getcontext().prec = 4
 """
 APP = """

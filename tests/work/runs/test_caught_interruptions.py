@@ -189,5 +189,5 @@ def test_outage_under_a_handler_that_skips_bad_rows_makes_the_job_run_again(tmp_
 
         job = load.enqueue()
         with app.worker():
-            job.result(WAIT_SECONDS)
+            job.result(2 * WAIT_SECONDS)  # A transaction waits about half a minute for the locked file.
     assert done == [1]
