@@ -1,4 +1,19 @@
--- Find the jobs that a cancellation reaches through flows. See `Family` in `port/flows.py`.
+-- Find the jobs that a cancellation reaches through flows. See `flows/tree.py`, and `Family` in `port/flows.py`.
+
+-- name: tree_to_cancel
+-- tags: bulk
+-- Return a flow's child jobs that have not succeeded, and whether each is a flow (primary key). A row also has the child's
+-- number of claims if it is unfinished and has no cancel request, and its options if it has an undo. An undo job has no tree.
+select s.job_id, s.child_id, (select count(*) from relet.flow c where c.job_id = s.child_id),
+       case when (select c.job_id from relet.control c where c.job_id = s.child_id) is null then coalesce(
+           (select p.epoch from relet.ready p where p.job_id = s.child_id),
+           (select p.epoch from relet.waiting p where p.job_id = s.child_id),
+           (select p.epoch from relet.scheduled p where p.job_id = s.child_id),
+           (select p.epoch from relet.running p where p.job_id = s.child_id)) end,
+       (select j.options from relet.job j where j.id = s.child_id and s.undo is not null)
+from relet.step s
+where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id and f.undoes is null)
+  and s.child_id is not null and s.state <> 'done' and s.value is null;
 
 -- name: step_waiting_flow
 -- tags: bulk
