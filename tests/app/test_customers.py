@@ -117,9 +117,13 @@ def test_jobs_steps_and_flows_inherit_the_customer(app, t):
     assert seen == ["7"] * 7
 
 
-@pytest.mark.parametrize(
-    "options", [{"unique": "rates"}, {"order": "ledger"}, {"idempotency_key": "once"}, {"customer": False}]
-)
+def test_job_with_an_idempotency_key_inherits_the_customer(app, t):
+    probe, seen = declare_probe(app)
+    run_as_customer(app, t, 7, probe.options(idempotency_key="once").enqueue)
+    assert seen == ["7"]
+
+
+@pytest.mark.parametrize("options", [{"unique": "rates"}, {"order": "ledger"}, {"customer": False}])
 def test_shared_job_inherits_no_customer(app, t, options):
     probe, seen = declare_probe(app)
     run_as_customer(app, t, 7, probe.options(**options).enqueue)
@@ -146,38 +150,28 @@ def test_schedule_inherits_no_customer(app, t):
     assert set(seen) == {None}
 
 
-def test_inheriting_items_share_a_chunk_and_obey_a_pause(app, t):
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        ({}, [([10, 11], "1"), ([20, 21], "2")]),
+        ({"unique": "{lines}"}, [([10, 11], None), ([20, 21], None)]),
+        ({"customer": False}, [([10, 11, 20, 21], None)]),
+    ],
+)
+def test_chunk_mixes_customers_only_if_its_task_has_none(app, t, options, expected):
     calls = []
 
-    @app.chunk_task(size=10, wait="1m")
-    def index(lines: list[str]) -> None:
-        calls.append(sorted(lines))
-
-    @app.task(customer="{customer_id}")
-    def write(customer_id: int) -> None:
-        index.options(delay="1m").enqueue(f"of {customer_id}")
-
-    app.enqueue_many(write.call(customer) for customer in (1, 2, 3))
-    t.run_until_idle()
-    app.customers.pause(3)
-    t.play("10m")
-    assert calls == [["of 1", "of 2"]]
-
-
-def test_job_that_a_mixed_chunk_enqueues_has_no_customer(app, t):
-    probe, seen = declare_probe(app)
-
-    @app.chunk_task(size=10, wait="1m")
+    @app.chunk_task(size=10, wait="1m", **options)
     def index(lines: list[int]) -> None:
-        probe.enqueue(len(lines))
+        calls.append((sorted(lines), relet.current().customer))
 
     @app.task(customer="{customer_id}")
     def write(customer_id: int) -> None:
-        index.options(delay="1m").enqueue(customer_id)
+        app.enqueue_many(index.options(delay="1m").call(10 * customer_id + n) for n in range(2))
 
     app.enqueue_many(write.call(customer) for customer in (1, 2))
     t.play("10m")
-    assert seen == [None]
+    assert sorted(calls) == expected
 
 
 def test_limit_counts_by_the_inherited_customer(app, t):

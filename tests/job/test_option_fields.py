@@ -12,7 +12,7 @@ FIELDS = Options.__struct_fields__
 
 COPIED = {
     *("timeout_us", "expires_us", "deadline_us", "max_attempts", "max_crashes", "at_most_once"),
-    *("unique", "rerun", "gates", "fair", "customer", "order", "order_continues"),
+    *("unique", "rerun", "gates", "fair", "customer", "enqueued_for", "order", "order_continues"),
     *("tags", "headers", "trace", "notify", "searchable", "input", "input_name", "fingerprint"),
     *("external_id", "external_timeout_us", "related_ids", "reports_end"),
 }
@@ -27,7 +27,7 @@ ON_MERGE = {
     "from the new call": {
         *("timeout_us", "max_attempts", "max_crashes", "at_most_once", "original_expires_us", "original_deadline_us"),
         *("unique", "rerun", "gates", "fair", "customer", "admitted", "tags", "headers", "notify", "searchable"),
-        *("input", "input_name", "fingerprint", "code_wait", "outbox_at"),
+        *("enqueued_for", "input", "input_name", "fingerprint", "code_wait", "outbox_at"),
         *("external_id", "external_timeout_us", "related_ids", "reports_end"),
         *("flow", "may_undo", "lost_answer", "discarded", "copied_by", "replaces_cut_run"),
         *("alone", "shared_timeout", "chunk_size", "memory_needed_bytes"),

@@ -341,3 +341,85 @@ def test_command_needs_a_confirmation(shared_url, capsys):
             "done": True,
             "effects": [],
         }
+
+
+@pytest.fixture
+def bill(app):
+    """Declare a customer's task that enqueues one mail with these options."""
+
+    @app.task(name="mail")
+    def mail(to: str) -> None:
+        if to == "bounces":
+            raise Reject("It has bounced")
+
+    @app.task(name="bill", customer="{who}")
+    def bill(who: int, to: str, options: dict[str, str]) -> None:
+        mail.options(**options).enqueue(to)
+
+    return bill
+
+
+def test_pause_and_erasure_reach_a_job_with_an_idempotency_key(app, t, bill):
+    bill.enqueue(7, "ann", {"idempotency_key": "invoice:1", "delay": "1m"})
+    t.run_until_idle()
+    assert app.customers.pause(7).jobs == 1
+    t.play("10m")
+    assert [job.state for job in app.jobs.list(task="mail")] == ["scheduled"]
+    assert app.customers.erase(7).done
+    assert app.jobs.list() == []
+
+
+@pytest.mark.parametrize("key", ["unique", "order"])
+def test_erasure_deletes_finished_shared_jobs_and_counts_the_others(app, t, bill, key):
+    for who, to, delay in ((7, "sent", "0s"), (7, "bounces", "0s"), (7, "later", "1h"), (77, "other", "0s")):
+        bill.enqueue(who, to, {key: "{to}", "delay": delay})
+    t.run_until_idle()
+    left = {"shared jobs that their jobs have enqueued": 2}
+    for dry_run in (True, False):
+        erasure = app.customers.erase(7, dry_run=dry_run)
+        assert (erasure.jobs, erasure.left, erasure.done) == (4, left, True)
+    assert sorted(job.args["to"] for job in app.jobs.list(task="mail")) == ["bounces", "later", "other"]
+    t.play("2h")
+    assert app.customers.erase(7).jobs == 1
+
+
+def test_shared_job_is_erased_with_the_customer_whose_arguments_it_has(app, t, bill):
+    for who in (7, 8):
+        bill.enqueue(who, f"of {who}", {"unique": "digest", "debounce": "1m"})
+        t.run_until_idle()
+    t.play("2m")
+    assert [app.customers.erase(who).jobs for who in (7, 8)] == [1, 2]
+
+
+def test_pause_names_the_tasks_of_shared_jobs_which_still_run(app, t, bill):
+    bill.enqueue(7, "ann", {"unique": "{to}", "delay": "1m"})
+    t.run_until_idle()
+    assert app.customers.pause(77).shared_tasks == ()
+    pause = app.customers.pause(7)
+    assert (pause.jobs, pause.shared_tasks) == (0, ("mail",))
+    assert "Jobs of mail that this customer's jobs have enqueued still run" in pause.summary
+    t.play("2m")
+    assert [job.state for job in app.jobs.list(task="mail")] == ["succeeded"]
+
+
+def test_erasure_reaches_the_children_of_a_shared_flow(app, t):
+    @app.task
+    def parse(text: str) -> str:
+        return text
+
+    @app.task(unique="{text}")
+    def ingest(flow: Flow, text: str) -> None:
+        flow.run(parse.call(text))
+        flow.sleep("1h")
+
+    @app.task(customer="{who}")
+    def upload(who: int) -> None:
+        ingest.enqueue("private")
+
+    upload.enqueue(7)
+    t.run_until_idle()
+    erasure = app.customers.erase(7)
+    assert (erasure.left, erasure.done) == ({"shared jobs that their jobs have enqueued": 2}, True)
+    t.play("2h")
+    assert app.customers.erase(7).left == {}
+    assert app.jobs.list() == []

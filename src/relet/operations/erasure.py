@@ -21,7 +21,14 @@ from relet.operations.change_run import ChangeRequest, ChangeRun
 from relet.operations.customers import OneCustomer
 from relet.operations.direct_changes import change_many
 from relet.operations.guessed_customers import refuse_guess_for_erasure
-from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher, required_value, scan_jobs
+from relet.operations.matching import (
+    PENDING_STATES,
+    JobQuery,
+    build_matcher,
+    required_value,
+    scan_jobs,
+    with_shared_jobs,
+)
 from relet.operations.operation import Invocation, act
 from relet.operations.verbs import VERBS
 from relet.operations.visitor import Role
@@ -37,13 +44,15 @@ from relet.store.port.page import MAX_PAGE_SIZE
 from relet.store.port.rows import JobRow
 
 _REASON = "its customer was erased"
+_FINISHED = (State.SUCCEEDED, State.CANCELLED)
 
 # The keys of `Erasure.left`.
 UNFINISHED = "jobs that are not erased yet"
-SHARED = "jobs that are tied to other work"
+TIED = "jobs that are tied to other work"
 COPIED = "results in unfinished flows"
 UNDOABLE = "jobs of flows with steps to undo"
 OTHERS = "jobs of another customer"
+SHARED = "shared jobs that their jobs have enqueued"
 CALLER = "jobs that run this erasure"
 ROUTINES = "routines in your code"
 BUDGETS = "budgets for this customer"
@@ -93,7 +102,7 @@ def erase(call: Invocation, params: EraseCustomer) -> Erasure:
         _erase_schedule(call, name)
     erased, left = (_preview_jobs if params.dry_run else _erase_jobs)(call, params)
     left[ROUTINES] = len(schedules) - len(names)
-    done = not any(count for what, count in left.items() if what not in (CALLER, OTHERS))
+    done = not any(count for what, count in left.items() if what not in (CALLER, OTHERS, SHARED))
     if params.field in (CUSTOMER, TENANT):
         left[BUDGETS] = sum(budget.rule.tenant == params.value for budget in call.store.insights.budgets())
     if not params.dry_run:
@@ -150,7 +159,7 @@ def _erase_schedule(call: Invocation, name: str) -> None:
 
 def _erase_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[str]]:
     """Cancel and delete the customer's jobs. Return how many were deleted, and how many are left for each reason."""
-    jobs = _find_jobs(call, params)
+    jobs, _ = _find_jobs(call, params)
     is_late = _apply(call, params, "cancel", jobs, _jobs_to_keep(call, params, jobs)).more
     erased = 0
     # Deleting a dead job frees the jobs that it needed, so repeat until a pass deletes nothing.
@@ -164,17 +173,17 @@ def _erase_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[s
         is_late = any(result.more for result in results)
         if not deleted:
             break
-    jobs = _find_jobs(call, params)
+    jobs, shared = _find_jobs(call, params)
     call.ledger.refusals = {job_id: why for job_id, why in call.ledger.refusals.items() if job_id in jobs}
     if _only_undo_jobs_remain(call, params, jobs):
         _erase_holds(call, params)
     reasons = _reasons(call, jobs, _jobs_to_keep(call, params, jobs))
-    return erased, Counter(reasons.get(job_id, UNFINISHED) for job_id in jobs)
+    return erased, _count_left({job_id: reasons.get(job_id, UNFINISHED) for job_id in jobs}, jobs, shared)
 
 
 def _preview_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[str]]:
     """Count the jobs like `_erase_jobs`, but include those that only a later call can delete, such as running ones."""
-    jobs = _find_jobs(call, params)
+    jobs, shared = _find_jobs(call, params)
     kept = _jobs_to_keep(call, params, jobs)
     call.time_limit_us = None
     for verb in ("cancel",) if params.keep_steps else ("cancel", "delete dead"):
@@ -184,7 +193,13 @@ def _preview_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter
     erasable = jobs.keys() - reasons.keys()
     erasable |= {job_id for job_id in jobs if reasons.get(job_id) == COPIED and jobs[job_id].flow_id in erasable}
     call.ledger.previewed |= erasable
-    return len(erasable), Counter(reasons[job_id] for job_id in jobs.keys() - erasable)
+    return len(erasable), _count_left({job_id: reasons[job_id] for job_id in jobs.keys() - erasable}, jobs, shared)
+
+
+def _count_left(reasons: Mapping[bytes, str], jobs: Collection[bytes], shared: Iterable[bytes]) -> Counter[str]:
+    """Count the jobs that are left by their reason. Of the shared jobs, only those that can go keep the erasure open."""
+    kept = (job_id for job_id in shared if job_id not in jobs or reasons.get(job_id, UNFINISHED) != UNFINISHED)
+    return Counter({**reasons, **dict.fromkeys(kept, SHARED)}.values())
 
 
 def _reasons(call: Invocation, jobs: Mapping[bytes, _Job], kept: Mapping[bytes, str]) -> dict[bytes, str]:
@@ -237,15 +252,21 @@ def _cancel_undo_jobs(
     return _read_jobs(call, job_ids)
 
 
-def _find_jobs(call: Invocation, params: EraseCustomer) -> dict[bytes, _Job]:
-    """Return the customer's jobs, with the undo jobs of their flows."""
+def _find_jobs(call: Invocation, params: EraseCustomer) -> tuple[dict[bytes, _Job], set[bytes]]:
+    """Return the jobs to erase, with the undo jobs of their flows, and all shared jobs, erasable or not."""
+    query = _query_of(params)
+    own = build_matcher(lambda: call.store, query)
     jobs: dict[bytes, _Job] = {}
-    for page in scan_jobs(call.store, build_matcher(lambda: call.store, _query_of(params)), None):
-        jobs |= {row.id: _Job.of(row) for row in page.rows}
+    shared: set[bytes] = set()
+    for page in scan_jobs(call.store, with_shared_jobs(own, query.tenant), None):
         flows = call.store.insights.flows_by_id([row.id for row in page.rows]) if page.rows else ()
-        jobs |= _read_jobs(call, [flow.undo_id for flow in flows if flow.undo_id])
+        undoing = {flow.job_id for flow in flows if flow.undo_state not in (None, *_FINISHED)}
+        shared.update(row.id for row in page.rows if not own.matches(row))
+        rows = (row for row in page.rows if row.id not in shared or (row.state in _FINISHED and row.id not in undoing))
+        jobs |= {row.id: _Job.of(row) for row in rows}
+        jobs |= _read_jobs(call, [flow.undo_id for flow in flows if flow.undo_id and flow.job_id in jobs])
         call.report_progress(searched=page.searched)
-    return jobs
+    return jobs, shared
 
 
 def _read_jobs(call: Invocation, job_ids: Iterable[bytes]) -> dict[bytes, _Job]:
@@ -282,7 +303,7 @@ def _jobs_to_keep(call: Invocation, params: EraseCustomer, jobs: Mapping[bytes, 
     kept: dict[bytes, str] = {}
     while unvisited:
         reached = ties[unvisited.pop()] - kept.keys()
-        kept |= dict.fromkeys(reached, SHARED)
+        kept |= dict.fromkeys(reached, TIED)
         unvisited += reached
     copies = call.store.insights.copied_by({job.flow_id for job in jobs.values() if job.flow_id and job.state.ended})
     kept |= {job_id: COPIED for job_id in copies if job_id in jobs and jobs[job_id].state.ended}

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from relet.records.admin import BulkPreview as BulkPreview
     from relet.records.admin import CustomerInfo as CustomerInfo
     from relet.records.admin import Erasure as Erasure
+    from relet.records.admin import HoldChange as HoldChange
     from relet.records.admin import HoldInfo as HoldInfo
     from relet.records.admin import SavedView as SavedView
     from relet.records.admin import TaskStats as TaskStats
@@ -81,7 +82,17 @@ _NAMES_BY_MODULE = {
         "ValueInfo",
         "WhyJob",
     ),
-    "admin": ("BulkAction", "BulkJob", "BulkPreview", "CustomerInfo", "Erasure", "HoldInfo", "SavedView", "TaskStats"),
+    "admin": (
+        "BulkAction",
+        "BulkJob",
+        "BulkPreview",
+        "CustomerInfo",
+        "Erasure",
+        "HoldChange",
+        "HoldInfo",
+        "SavedView",
+        "TaskStats",
+    ),
     "queues": ("HeldJobs", "QueueInfo", "ShareInfo"),
     "schedules": ("Backfill", "FiringInfo", "RoutineStatus", "ScheduleStatus"),
 }
