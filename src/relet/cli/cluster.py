@@ -215,7 +215,7 @@ def run_replace(args: Namespace, out: Output) -> None:
     if args.address:
         out.info(f"{cluster.file} has changed: copy it to both other machines")
     out.info(
-        f"next: on that machine, run relet up without the old {cluster.folder(args.number).path}; "
+        f"next: on that machine, run `relet up` without the old {cluster.folder(args.number).path}; "
         "a node that is waiting with an empty folder joins by itself"
     )
 

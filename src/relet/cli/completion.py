@@ -35,6 +35,6 @@ def generate_script(shell: str) -> str:
     from relet.cli.program import build
 
     first_line, *lines = shtab.complete(build("*"), shell).splitlines(keepends=True)
-    header = f"# Completes the commands and flags of relet in {shell}.\n# {_INSTALL_HINTS[shell]}\n"
+    header = f"# Completes the commands and flags of `relet` in {shell}.\n# {_INSTALL_HINTS[shell]}\n"
     body = "".join(dropwhile(lambda line: line.startswith("#") or not line.strip(), lines))
     return f"{first_line}{header}\n{body}" if first_line.startswith("#compdef") else f"{header}\n{body}"

@@ -27,7 +27,11 @@ def configure(parser: Parser) -> None:
 def run(host: CommandHost, args: Namespace, out: Output) -> None:
     settings = host.settings
     if (target := sqlite_file(settings.url)) is None:
-        steps = "relet cluster init --from FILE" if is_cluster(settings.url) else "pg_restore, and then relet adopt"
+        steps = (
+            "relet cluster init --from FILE ADDRESS…"
+            if is_cluster(settings.url)
+            else "pg_restore, and then relet adopt"
+        )
         raise UsageError(f"This command restores only a SQLite file. Nothing was changed. For this store, use {steps}.")
     if not target.exists() and settings.source("url") == "default":
         raise UsageError(

@@ -28,8 +28,8 @@ def refuse_retry(tx: Tx, flow: FlowRow, *, other_arguments: bool = False) -> Non
         raise Refused(
             f"Flow {flow_id} can be retried only from a step that you choose. It ran {late.label} after "
             f"{late.failed_label} had failed, which may have reversed an earlier step. Nothing was changed. If "
-            f"{late.label} has reversed a step, give that step to --from; `relet flows show {flow_id}` lists them. Only if "
-            f"it has reversed none, try {late.failed_label} again with: relet dead retry {flow_id} --from {quote(late.label)}"
+            f"{late.label} has reversed a step, give that step to --from; `relet flows watch {flow_id}` lists them. Only "
+            f"if it has reversed none, try {late.failed_label} again with: relet dead retry {flow_id} --from {quote(late.label)}"
         )
 
 
