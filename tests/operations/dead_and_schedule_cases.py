@@ -108,6 +108,13 @@ DEAD = (
         broken_flow,
     ),
     OperationCase(
+        "dead.retry-from-matching",
+        lambda app, _: app.dead.retry_all_from("now", task="order"),
+        "dead retry --task order --from now --yes",
+        ("POST", "/dead/retry-from", {"task": "order", "step": "now"}),
+        broken_flow,
+    ),
+    OperationCase(
         "dead.undo", lambda app, one: app.dead.undo(one), "dead undo ID", ("POST", "/dead/ID/undo", {}), broken_flow
     ),
     OperationCase(

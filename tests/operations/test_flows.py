@@ -269,7 +269,7 @@ def test_a_step_with_many_child_jobs_is_shown_as_one_row_plus_a_row_for_each_fai
     job = app.tasks["book"].enqueue()
     with app.worker():
         assert "1 failed, 11 succeeded" in cli("flows", "watch", job.id, status=1)
-    assert [line.split("  ")[0] for line in cli("flows", "watch", job.id, "--once").splitlines()[2:]] == [
+    assert [line.split("  ")[0] for line in cli("flows", "watch", job.id, "--once").splitlines()[2:4]] == [
         "page[12 jobs]",
         "page[3]",
     ]

@@ -44,6 +44,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     select the jobs which the user saw in the preview.
     """
     dependents: bool = False
+    step: str = ""
+    """The label of the step from which to retry flows."""
     flows: str = ""
     """What a cancel does to flows with steps to undo: "undo", "keep" or "spare". Empty if the caller has not chosen."""
     dead_reason: str | None = None

@@ -79,7 +79,8 @@ def note_repeats(run: ChangeRun, rows: Sequence[JobRow]) -> None:
     """Note which work the copies of these jobs do a second time."""
     note(Effect.SUCCESS_REPEATED, (row.id for row in rows if row.state is State.SUCCEEDED))
     note(Effect.UNFINISHED_REPEATED, (row.id for row in rows if not row.state.ended))
-    note_steps(Effect.STEPS_REPEATED, run.store.insights.finished_steps(row.id for row in rows if row.epoch))
+    flows = run.store.insights.with_flows_below(row.id for row in rows if row.epoch)
+    note_steps(Effect.STEPS_REPEATED, run.store.insights.finished_steps(flow.job_id for flow in flows))
 
 
 def undo_cancel(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:

@@ -18,7 +18,7 @@ from relet.job.job import options_of
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.job.state import State
-from relet.job.steps import StepKind
+from relet.job.steps import StepKind, StepRow
 from relet.operations import cancels, copies
 from relet.operations.arguments import retry_with
 from relet.operations.change_run import (
@@ -36,8 +36,9 @@ from relet.operations.matching import PENDING_STATES
 from relet.operations.repeats import check_interrupted, check_retry
 from relet.records.jobs import Change
 from relet.runtime.clock import jitter
-from relet.store.db.ledger import Effect, note
+from relet.store.db.ledger import Effect, note, note_steps, tentative_notes
 from relet.store.port.admin import DeadLetterFacts
+from relet.store.port.flows import FinishedStep
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
@@ -191,6 +192,31 @@ def _retry(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
     ]
     note_cancelled_dependents(run.store, [row.id for row, change in zip(rows, changes, strict=True) if change.done])
     return changes
+
+
+def _retry_from(run: ChangeRun, rows: Sequence[JobRow]) -> list[Change]:
+    def retry(row: JobRow) -> Change:
+        if retry_flow_from(run.store, row, run.request.step, run.by, dependents=run.request.dependents, only_dead=True):
+            return done(row.id, "retried", State.DEAD)
+        return refused(row.id, _NOT_DEAD, row.state)
+
+    return [run.attempt(row, retry) for row in rows]
+
+
+def retry_flow_from(store: Store, flow: JobRow, step: str, by: str, **options: bool) -> list[StepRow] | None:
+    """Call the store's method of this name, and note the finished steps that it discards, also in child flows."""
+    with tentative_notes():
+        reset = store.retry_flow_from(flow.id, step, by, **options)
+    if reset is None:
+        return None
+    steps = [row for row in reset if not row.is_memo]
+    finished = [
+        FinishedStep(flow.id, flow.task, row.event, row.undo) for row in steps if row.has_succeeded or row.doubt
+    ]
+    below = store.insights.with_flows_below(row.child_id for row in steps if row.child_id)
+    note_steps(Effect.STEPS_RESET, [*finished, *store.insights.finished_steps(child.job_id for child in below)])
+    note_cancelled_dependents(store, [flow.id])
+    return steps
 
 
 def note_cancelled_dependents(store: Store, retried: Sequence[bytes]) -> None:
@@ -354,6 +380,7 @@ VERBS: Mapping[str, Verb] = {
     "retry": Verb(
         "retried", "dead.retry-matching", _DEAD, _retry, _undo_retry, check_retry, resolved=False, oldest_first=True
     ),
+    "retry from": Verb("retried", "dead.retry-from-matching", _DEAD, _retry_from, check=check_retry, oldest_first=True),
     "resolve": Verb("resolved", "dead.resolve-matching", _DEAD, _resolve, _reopen, resolved=False),
     "reopen": Verb("reopened", "dead.resolve-matching", _DEAD, _reopen, _resolve, resolved=True),
     "again": Verb(

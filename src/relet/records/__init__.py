@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from relet.records.dead import MutedCause as MutedCause
     from relet.records.flows import FlowInfo as FlowInfo
     from relet.records.flows import FlowSteps as FlowSteps
+    from relet.records.flows import JobTree as JobTree
+    from relet.records.flows import StateCounts as StateCounts
     from relet.records.flows import StepInfo as StepInfo
     from relet.records.jobs import AttemptInfo as AttemptInfo
     from relet.records.jobs import BatchInfo as BatchInfo
@@ -63,7 +65,7 @@ _NAMES_BY_MODULE = {
     "access": ("AuditEntry", "EncryptionKey", "KeyReport", "TokenInfo"),
     "breakers": ("BreakerStatus",),
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
-    "flows": ("FlowInfo", "FlowSteps", "StepInfo"),
+    "flows": ("FlowInfo", "FlowSteps", "JobTree", "StateCounts", "StepInfo"),
     "limits": ("KeyInfo", "LimitInfo"),
     "alerts": ("AlertChannel", "Silence"),
     "webhooks": ("Delivery", "DeliveryTry", "WebhookInfo"),

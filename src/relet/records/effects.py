@@ -59,6 +59,11 @@ _WORDINGS: Mapping[Effect, _Wording] = {
     Effect.STEPS_REPEATED: _Wording(
         "This repeats the finished steps of {}, under new idempotency keys.", "flow", "`{step}` will run again"
     ),
+    Effect.STEPS_RESET: _Wording(
+        "This discards finished steps of {}. Each runs again when its flow reaches it, under a new idempotency key.",
+        "flow",
+        "`{step}` can run a second time",
+    ),
     Effect.FLOW_SPARED: _Wording(
         "This spares {} with steps to undo, and the jobs that belong to them.",
         "flow",

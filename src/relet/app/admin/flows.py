@@ -31,6 +31,8 @@ class Flows:
     ) -> list[FlowInfo]:
         """Return a page of the flows (durable workflows) that are in progress or have failed permanently, newest first.
 
+        Child flows are listed only if you pass `task`, `waiting_for` or `search`.
+
         - `task`: only the flows of this task.
         - `waiting_for`: only flows that wait for an event with this name. `*` matches any text, as in "approved:*".
         - `search`: only flows that match this search, as in `app.jobs.list`.

@@ -26,13 +26,14 @@ VALUE_FIELDS = (
     "unique",
     "tag",
     "batch",
+    "tree",
 )
 """The search fields that may appear several times or be negated, as in `queue:a queue:b` or `-queue:a`."""
 TIME_FIELDS = ("since", "until", "ended_since", "ended_until", "failed_since")
 DURATION_FIELDS = ("slower", "waited", "stuck")
 FLAG_FIELDS = ("resolved", "failed", "pending", "retrying", "internal")
 FIELDS = (*VALUE_FIELDS, *TIME_FIELDS, *DURATION_FIELDS, *FLAG_FIELDS)
-_FIELDS_WITH_EQUALS = tuple(field for field in FIELDS if field not in ("unique", "tag", "batch", "retrying"))
+_FIELDS_WITH_EQUALS = tuple(field for field in FIELDS if field not in ("unique", "tag", "batch", "tree", "retrying"))
 """The fields that may also be written as `queue=mail`. By contrast, `tag=v1` searches for an argument."""
 
 TOKEN = re.compile(

@@ -32,6 +32,7 @@ class Effect(Enum):
     STEPS_AT_RISK = auto()
     STEPS_KEPT = auto()
     STEPS_REPEATED = auto()
+    STEPS_RESET = auto()
     FLOW_SPARED = auto()
     JOB_SPARED = auto()
     FLOWS_ANSWERED = auto()

@@ -40,3 +40,44 @@ where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f
 -- Return a running job with its task, and all the tasks of its worker.
 select j.id, j.task, (select s.tasks from relet.session s where s.id = r.session_id)
 from relet.running r join relet.job j on j.id = r.job_id where r.job_id = :job_id and j.id = :job_id;
+
+-- name: tree_jobs
+-- tags: bulk
+-- Return a flow's child jobs, and its undo job once that is due, each with its task and state (primary key). The state is
+-- null if the job was deleted, unless it had succeeded.
+select c.flow_id, c.job_id, (select count(*) from relet.flow f where f.job_id = c.job_id), c.task,
+       coalesce(c.state,
+                (select 'ready' from relet.ready p where p.job_id = c.job_id),
+                (select p.outcome from relet.finished p where p.job_id = c.job_id),
+                (select 'running' from relet.running p where p.job_id = c.job_id),
+                (select 'scheduled' from relet.scheduled p where p.job_id = c.job_id),
+                (select 'waiting' from relet.waiting p where p.job_id = c.job_id),
+                (select 'dead' from relet.dead p where p.job_id = c.job_id))
+from (relet.tree_children()) c;
+
+-- name: tree_usage
+-- tags: bulk
+-- Count the equal usage entries of the jobs that `tree_jobs` returns. Amounts are text, so that the caller can add them exactly.
+select u.kind, u.unit, u.amount, count(*)
+from (relet.tree_children()) c
+lookup join relet.usage u on u.job_id = c.job_id
+group by 1, 2, 3;
+
+-- name: tree_own_usage
+select u.kind, u.unit, u.amount, count(*) from relet.usage u where u.job_id = :job_id group by 1, 2, 3;
+
+-- name: tree_children
+-- tags: macro
+select s.job_id as flow_id, s.child_id as job_id, s.task, case when s.state = 'done' then 'succeeded' end as state
+from relet.step s
+where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id) and s.child_id is not null
+union all
+select f.job_id, f.undo_id, (select j.task from relet.job j where j.id = f.undo_id), null from relet.flow f
+where f.job_id = :job_id and f.undo_id is not null and (select 1 from relet.waiting p where p.job_id = f.undo_id) is null;
+
+-- name: tree_flows
+-- tags: bulk
+-- Return a flow's child jobs that are flows with stored steps, whatever their state (primary key).
+select s.job_id, s.child_id, 1 from relet.step s
+where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id)
+  and s.child_id is not null and (select 1 from relet.flow c where c.job_id = s.child_id) = 1;

@@ -27,10 +27,11 @@ from relet.operations.flows import FlowPage, ListFlows
 from relet.operations.jobs import ShownJob
 from relet.operations.perform import convert_input
 from relet.operations.stored_names import full_task_name
-from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
+from relet.records.flows import FlowInfo, FlowSteps, JobTree, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.jobs import JobInfo, LogEntry
 from relet.records.record import Data, Record, RedactedText, Value, decode_object, to_output
+from relet.rules.costs.costs import spent_text
 from relet.rules.limits.customer import argument
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.filters import CAP, absolute
@@ -60,7 +61,7 @@ class StepBar(Record, frozen=True):
     start: datetime
     end: datetime
     link: str = ""
-    """The path of the step's child job or batch, relative to the dashboard."""
+    """The path of the step's child job, or of the flow's child jobs, relative to the dashboard."""
     kind: str = ""
     detail: RedactedText = ""
     result: Value = None
@@ -114,6 +115,13 @@ def load_steps_panel(request: PageRequest) -> PageData:
         "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:MAX_EVENT_FORMS],
         **_retry_choices(request, flow_steps.flow, flow_steps.steps),
     }
+
+
+def load_tree_panel(request: PageRequest) -> PageData:
+    tree: JobTree | None = request.read("jobs.tree", id=request.path_params["id"]) if request.may("jobs.tree") else None
+    if tree is None or not tree.tasks:
+        return {"tree": None}
+    return {"tree": tree, "tree_states": tree.used_states, "tree_cost": spent_text(tree.cost)}
 
 
 def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> list[StepBar]:
@@ -186,11 +194,12 @@ def _retry_choices(request: PageRequest, flow: FlowInfo, steps: Sequence[StepInf
 
 def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -> StepBar:
     tries = plural(step.failed_tries, "failed try", "failed tries") if step.failed_tries and kind != "event" else ""
+    flow_id = flow_steps.flow and flow_steps.flow.id
     return StepBar(
         step.label,
         step.state,
         *flow_steps.span_of(step, now),
-        link=f"/jobs/{step.child_id}" if step.child_id else f"/batches/{step.batch_id}" if step.batch_id else "",
+        link=f"/jobs/{step.child_id}" if step.child_id else f"/jobs?q=tree%3A{flow_id}" if step.batch_id else "",
         kind=f"{kind} · round {step.round}" if flow_steps.flow and flow_steps.flow.round > 1 else kind,
         detail=" · ".join(filter(None, (step.detail, tries))),
         result=step.result,

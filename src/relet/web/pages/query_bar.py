@@ -71,7 +71,7 @@ class PageQuery:
             term = clause[0]
             if common_field(clause) == "cause":
                 params["causes"] = [cause.value for cause in clause]
-            elif len(clause) > 1 or term.excluded or term.field in ("", "id", "tag", "batch"):
+            elif len(clause) > 1 or term.excluded or term.field in ("", "id", "tag", "batch", "tree"):
                 rest.append(clause)
             elif term.argument:
                 params.setdefault("args", []).append(term.argument)

@@ -49,6 +49,12 @@ set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, 
     result_no = excluded.result_no, defect = null
 where relet.step.state = 'open';
 
+-- name: is_child_job
+-- tags: macro
+-- A cast to JSON would fail on unreadable options. A tag or a header may be called "flow" too, so these are removed first.
+(strpos(coalesce(j.options, ''), '"flow":"') > 0
+ and strpos(regexp_replace(j.options, '"(tags|headers)":\{("([^"\\]|\\.)*".)*', '', 'g'), '"flow":"') > 0);
+
 -- name: flow_begin
 insert into relet.flow (job_id, round, since_at, released)
 select w.job_id, 1, coalesce(relet.events_since_at(), j.created_at), 0
