@@ -32,6 +32,7 @@ BY_FILTER: dict[str, dict[str, Any]] = {
     "dead.delete-matching": {},
     "dead.resolve-matching": {},
     "dead.retry-matching": {},
+    "dead.retry-from-matching": {"step": "work"},
     **{
         f"bulk.start: {verb}": {"verb": verb, "due": "1h", "priority": "high", "keep_steps": verb == "cancel" or None}
         for verb in get_args(BulkVerb)
@@ -92,6 +93,10 @@ def app() -> App:
         flow.step(work.call(partner), undo=refund)
         flow.run(work.options(delay="1d").call(partner))
 
+    @app.task(name="export")
+    def export(flow: Flow, partner: str) -> None:
+        flow.step(work.call(partner, fails=True))
+
     @app.task(name="sync", limits=[Limit("crm", concurrency=1, per="customer")])
     def sync(partner: str) -> None: ...
 
@@ -109,6 +114,7 @@ def fill(app: App, t: Harness, *, is_running: bool) -> None:
     }
     for customer, own in tasks.items():
         own["order"].enqueue(CUSTOMER)
+        own["export"].enqueue(CUSTOMER)
         for fails in (False, True, True):
             job = own["work"].enqueue(CUSTOMER, fails)
         t.run_until_idle()

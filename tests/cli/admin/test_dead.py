@@ -181,9 +181,9 @@ def test_retry_with_conflicting_or_malformed_flags_changes_nothing(cli: Cli, sho
         ("--set n:=1 --set n=2", "twice"),
         ("--args {} --set n=1", "cannot be combined"),
         ("--args {} --unset n", "cannot be combined"),
-        ("--from pay --all", "exactly one dead or waiting flow"),
-        ("--from pay --set n=1", "exactly one dead or waiting flow"),
-        ("--from pay --queue other", "exactly one dead or waiting flow"),
+        ("--from pay --all", "not both"),
+        ("--from pay --set n=1", "cannot change a flow's arguments"),
+        ("--from pay --queue other --again", "exactly one id"),
     ):
         ran = cli("dead", "retry", text(job_id), *flags.split())
         assert (ran.status, shop.state(job_id)) == (2, State.DEAD), flags
