@@ -211,6 +211,8 @@ class JobFailed(ReletError):
     """The job whose result you were waiting for has failed permanently.
 
     The attributes `error`, `stack` and `attempts` hold its last error, its traceback and its count of failed attempts.
+    `kind` is the error's class name, such as "ValueError" or "Reject". Without an exception, it is "TimeoutError",
+    "ProcessDied", "Interrupted" or "DeadlineExceeded". It is empty if a worker of 0.10.0 or earlier has run the job.
 
     In a flow, `flow.run` raises this error if its child job fails permanently. The attribute `defect` is then True if
     the cause was a bug, such as a NameError. It is also True if the job has `at_most_once` and was interrupted, so that
@@ -218,10 +220,11 @@ class JobFailed(ReletError):
     """
 
     def __init__(
-        self, message: str, *, job_id: UUID, error: str, stack: str, attempts: int, defect: bool = False
+        self, message: str, *, job_id: UUID, error: str, stack: str, attempts: int, defect: bool = False, kind: str = ""
     ) -> None:
         super().__init__(message)
         self.job_id = job_id
+        self.kind = kind
         self.error = error
         self.stack = stack
         self.attempts = attempts

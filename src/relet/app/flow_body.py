@@ -41,6 +41,10 @@ class FlowBody(ReplayedCode, Protocol):
         """Emit this event once, and return how many waits it has answered."""
         ...
 
+    def before_plain_call(self, task: Any) -> None:
+        """Stop the flow if this direct call, which cannot be saved, would repeat an effect or ignore the task's options."""
+        ...
+
     def refuse_unknown_id(self) -> NoReturn:
         """Hold the flow, which uses the id of a job or a batch although `enqueue` has returned None."""
         ...
@@ -63,6 +67,12 @@ def before_plain_effect(effect: str, *, is_repeatable: bool = False) -> None:
     """If a flow's own code is calling, let that flow stop before an effect that it cannot save."""
     if (code := flow_body()) is not None:
         code.before_effect(effect, is_repeatable=is_repeatable)
+
+
+def before_plain_call(task: object) -> None:
+    """If a flow's own code is calling this task, let that flow stop before a call that it cannot save."""
+    if (code := flow_body()) is not None:
+        cast("FlowBody", code).before_plain_call(task)
 
 
 def run_synchronously(body: Coroutine[Any, Any, R]) -> R:

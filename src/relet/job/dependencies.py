@@ -106,8 +106,7 @@ def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}
     for job in jobs:
-        batch = None if job.options.batch is None else bytes.fromhex(job.options.batch)
-        if batch in parent_ids:
+        if (batch := job.options.batch_id) in parent_ids:
             graph.setdefault(batch, set()).add(job.id)
     last_in_line: dict[str, bytes] = {}
     for job in jobs:

@@ -19,7 +19,7 @@ from relet.operations.operation import Invocation, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.jobs import WhyJob
 from relet.records.workers import WorkerAdvice
-from relet.rules.why.flows import explain_undo, explain_waits
+from relet.rules.why.flows import explain_children, explain_undo, explain_waits
 from relet.rules.why.interruptions import advice_for_child, advice_for_flow, advice_for_undo
 from relet.rules.why.jobs import JobSituation, explain
 from relet.store.flows.waits import closed_breakers
@@ -97,8 +97,10 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
     job = replace(job, is_flow=True)
     if failed and job.dead_reason in (DeadReason.REJECTED, DeadReason.PERMANENT):
         job = _blame_step(job, failed[-1])
-    if job.state.ended and flow.undo_id and flow.undo_state:
-        return [*explain(job), *explain_undo(job.id, flow.undo_id, flow.undo_state, rows)]
+    if job.state.ended and flow.undoes is None:
+        children = explain_children(job.id, rows) if job.state is State.DEAD and not flow.released else ()
+        undo = explain_undo(job.id, flow.undo_id, flow.undo_state, rows) if flow.undo_id and flow.undo_state else ()
+        return [*explain(job), *children, *undo]
     is_waiting = job.last_ended == Ended.WAIT and (job.run_at or 0) > job.now
     if not is_waiting:
         return explain(job)

@@ -111,7 +111,8 @@ def flows_newer_than_workers(snapshot: Snapshot) -> Problems:
     """
     stranded: dict[str, Counter[int]] = defaultdict(Counter)
     for task, queue, needs, flows in snapshot.facts.versioned_flows:
-        version = version_in(decode_string_list(needs))
+        if (version := version_in(task, decode_string_list(needs))) == 1:
+            continue
         workers = [worker for worker in snapshot.claiming if worker.can_run(task, queue, ())]
         if workers and not any(version_need(task, version) in worker.offers for worker in workers):
             stranded[task][version] += flows

@@ -6,6 +6,8 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from relet.job.requirements import unmet
+
 
 class Pause(msgspec.Struct, frozen=True):
     """An operator's pause of a queue or of other work: when it began, who requested it and why, and when it ends."""
@@ -74,4 +76,4 @@ class LiveWorker(msgspec.Struct, frozen=True):
 
     def can_run(self, task: str, queue: str, needs: Iterable[str]) -> bool:
         """Return whether the worker serves the queue, has the task registered, and meets the requirements `needs`."""
-        return self.serves(queue) and task in self.tasks and self.offers.issuperset(needs)
+        return self.serves(queue) and task in self.tasks and not unmet(needs, self.offers, self.tasks)

@@ -108,14 +108,17 @@ def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
     ]
 
 
-def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
-    """Yield a sentence on whether a failed or cancelled flow has been undone. `state` is the state of its undo job."""
-    children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
-    if children and state is State.WAITING:
+def explain_children(job_id: UUID, rows: Sequence[StepRow]) -> Iterator[str]:
+    """Yield a sentence on the unfinished child jobs of a dead flow that can still be retried."""
+    if children := [row.label for row in rows if row.child_id and row.state is StepState.OPEN]:
         yield (
             f"These child jobs were not cancelled, and go on: {listed(children)}. To cancel them and undo the flow: "
             f"relet dead undo {job_id}"
         )
+
+
+def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
+    """Yield a sentence on whether a failed or cancelled flow has been undone. `state` is the state of its undo job."""
     steps = listed([row.label for row in steps_to_undo(rows)])
     if not steps:
         return

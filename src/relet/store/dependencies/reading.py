@@ -131,8 +131,7 @@ class CancelledJob(NamedTuple):
 
 def batch_of(options: str | None) -> bytes | None:
     """Return the id of the batch that a job's stored options name."""
-    batch = options_of(options).batch
-    return None if batch is None else bytes.fromhex(batch)
+    return options_of(options).batch_id
 
 
 def find_skipped(tx: Tx, job_ids: Collection[bytes]) -> dict[bytes, CancelledJob]:

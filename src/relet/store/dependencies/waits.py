@@ -121,7 +121,7 @@ def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
     """
     if options.flow is not None:
         return True
-    batches = [] if options.batch is None else [bytes.fromhex(options.batch)]
+    batches = [] if options.batch_id is None else [options.batch_id]
     return bool((yield from _fetch("edge_awaited", [job_id, *batches])))
 
 

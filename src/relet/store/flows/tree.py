@@ -13,6 +13,9 @@ from relet.formats.ids import id_text
 from relet.job.job import options_of
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 
+BY_FLOW = "its flow"
+"""Stands for the user in an action that a flow takes on its child jobs."""
+
 
 def walk(flow_ids: Iterable[bytes], statement: str) -> SqlScript[list[Row]]:
     """Return the rows of `statement` for these flows and for the flows below them, level by level.
@@ -40,13 +43,14 @@ def request_cancel(reasons: Mapping[bytes, str], by: str, grace_us: int | None =
 
 
 def request_cancel_below(
-    flow_ids: Iterable[bytes], by: str = "its flow", grace_us: int | None = None
+    flow_ids: Iterable[bytes], by: str = BY_FLOW, grace_us: int | None = None
 ) -> SqlScript[list[bytes]]:
     """Request the cancel of the unfinished jobs below these flows, and return their ids."""
     rows = filter(may_stop, (yield from walk(flow_ids, "tree_to_cancel")))
     reasons = {child_id: f"flow {id_text(flow_id)} was given up" for flow_id, child_id, *_ in rows}
-    yield from request_cancel(reasons, by, grace_us)
-    return list(reasons)
+    if reasons:
+        yield from request_cancel(reasons, by, grace_us)
+    return sorted(reasons)
 
 
 def may_stop(row: Row) -> bool:

@@ -13,6 +13,7 @@ from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.db_connection import SqlScript, SqlStep
 from relet.store.dependencies.stored_keys import key_range
 from relet.store.dependencies.waits import waits_for
+from relet.store.flows.tree import walk
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
@@ -102,11 +103,5 @@ def _awaited_by_undo_jobs(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
 
 
 def _unfinished_descendants(flows: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    unfinished: list[bytes] = []
-    while flows:
-        rows = yield SqlStep("undo_unfinished_children", [{"job_id": flow} for flow in flows], fetch=True)
-        for child, child_is_open, child_undo, undo_is_open in rows:
-            if child_is_open or undo_is_open:
-                unfinished.append(child if child_is_open else child_undo)
-        flows = [child for child, _, child_undo, _ in rows if child_undo is not None]
-    return unfinished
+    rows = yield from walk(flows, "undo_unfinished_children")
+    return [child if is_open else undo for _, child, _, is_open, undo, undo_is_open in rows if is_open or undo_is_open]

@@ -10,7 +10,7 @@ version, that worker's run therefore began nothing.
 from __future__ import annotations
 
 from relet.job.outcome import Ended
-from relet.job.requirements import version_offered
+from relet.job.requirements import version_in
 from relet.store.db.db_connection import Tx
 from relet.store.flows.requirement import decode_needs
 from relet.store.port.flows import FlowRow
@@ -21,7 +21,7 @@ _RAISED = (Ended.FAILURE, Ended.REJECT, Ended.RETRY_LATER)
 def record_versions_of_lost_runs(tx: Tx, session_id: bytes) -> None:
     """Store a lost worker's versions with its runs, because its session may be deleted long before those jobs end."""
     for job_id, epoch, task, offers in tx.all("version_of_claims", session_id=session_id):
-        if (version := version_offered(task, decode_needs(offers))) > 1:
+        if (version := version_in(task, decode_needs(offers))) > 1:
             tx.run("version_record", job_id=job_id, epoch=epoch, flow_version=version)
 
 
@@ -32,7 +32,7 @@ def may_have_begun(tx: Tx, job_id: bytes, task: str, flow: FlowRow | None, last_
     in_doubt = set(range(round_epoch + 1, last_epoch + 1))
     for epoch, version, outcome, offers in tx.all("version_of_runs", job_id=job_id, epoch=round_epoch):
         if version is None:  # The run has not ended, or its version was not recorded.
-            version = 0 if outcome in _RAISED else version_offered(task, decode_needs(offers))
+            version = 0 if outcome in _RAISED else version_in(task, decode_needs(offers))
         if version == 0 or version > own_version:
             in_doubt.discard(epoch)
     return bool(in_doubt)

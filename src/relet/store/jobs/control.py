@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from relet.formats.textsafe import storable
+from relet.job.job import Flag
 from relet.job.state import State
 from relet.rules.monitoring.run_stats import RunResult
 from relet.store.db.contention import retry_transient
@@ -15,6 +16,7 @@ from relet.store.db.db_connection import Tx, run_script
 from relet.store.db.ledger import is_rehearsal
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.flows.reading import read_family
+from relet.store.flows.tree import BY_FLOW, request_cancel, request_cancel_below
 from relet.store.flows.undo import erase_undos, prevent_undos
 from relet.store.jobs.dead import DeadLetterMethods
 from relet.store.jobs.deletion import erase, refuse_if_needed, unneeded
@@ -35,7 +37,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
     """Store methods through which operators control jobs, queues and workers."""
 
     def cancel(self, job_id: bytes, reason: str, by: str, grace_us: int) -> State | None:
-        """Cancel a job that is not running, or request that its worker cancel it.
+        """Cancel a job that is not running, or request that its worker cancel it. The same goes for a flow's tree.
 
         Returns the state that the job was in, or None if it does not exist.
         """
@@ -44,11 +46,10 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
     @retry_transient
     def cancel_many(self, job_ids: Sequence[bytes], reason: str, by: str, grace_us: int) -> dict[bytes, State | None]:
         """Cancel several jobs in one transaction, like `cancel`. Returns the previous state of each job."""
-        request = {"reason": storable(reason), "by": storable(by), "grace_us": grace_us}
         with self._db.write() as tx:
             self._lock_keys_first(tx, job_ids)
-            tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in sorted(set(job_ids))])
-            return find_and_cancel(tx, job_ids)
+            run_script(tx, request_cancel(dict.fromkeys(job_ids, storable(reason)), storable(by), grace_us))
+            return find_and_cancel(tx, job_ids, storable(by), grace_us)
 
     @retry_transient
     def cancel_keeping_steps(
@@ -95,6 +96,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
                     tx.many(name, [{"job_id": job_id, "reason": storable(reason)} for job_id, _ in locked])
                 moves += [Moved(job_id, flags, State.CANCELLED) for job_id, flags in locked]
                 states |= {job_id: state for job_id, _ in locked}
+            moves += _cancel_below(tx, moves, BY_FLOW, None)
             remaining = sorted(set(job_ids) - states.keys())
             found = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(remaining))}
             _record_cancelled(tx, moves)
@@ -148,10 +150,13 @@ def _honour_cancels(tx: Tx, selection: Selection) -> int:
     return sum(state in PENDING_STATES for state in find_and_cancel(tx, [job_id for (job_id,) in requested]).values())
 
 
-def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:
-    """Find these jobs and cancel them. Return the state in which each was found.
+def find_and_cancel(
+    tx: Tx, job_ids: Iterable[bytes], by: str = BY_FLOW, grace_us: int | None = None
+) -> dict[bytes, State | None]:
+    """Find these jobs and cancel them, and the trees of the flows among them. Return the state in which each was found.
 
-    The caller must already have written the cancel requests to the table `control`.
+    The caller must already have written the cancel requests to the table `control`. `by` and `grace_us` are for the
+    requests of the jobs below.
 
     Each state has its own table, and a job may change state during the search. The tables are therefore locked and read
     one by one, in the order in which jobs move: running, waiting, scheduled, ready. A job that moves on is then found
@@ -164,12 +169,12 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
     """
     found_in: dict[bytes, State | None] = {}
     moves: list[Moved] = []
+    running: list[Moved] = []
     remaining: list[bytes] = sorted(set(job_ids))
     for _ in range(MAX_SEARCHES):
         for job_id, flags in tx.each("lock_running", job_params(remaining)):
             found_in[job_id] = State.RUNNING
-            if is_rehearsal():  # Show what happens when its worker ends it.
-                moves.append(Moved(job_id, flags, State.CANCELLED))
+            running.append(Moved(job_id, flags, State.CANCELLED))
         for state in PENDING_STATES:
             remaining = [job_id for job_id in remaining if job_id not in found_in]
             cancelled = _cancel_in_state(tx, state, remaining) if remaining else []
@@ -182,8 +187,20 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
             break
     else:
         raise kept_moving_error(remaining[0])
-    _record_cancelled(tx, moves)
+    moves += _cancel_below(tx, [*running, *moves], by, grace_us)
+    # A rehearsal also shows what happens when a worker ends the running jobs.
+    _record_cancelled(tx, running + moves if is_rehearsal() else moves)
     return found_in
+
+
+def _cancel_below(tx: Tx, locked: Iterable[Moved], by: str, grace_us: int | None) -> list[Moved]:
+    """Cancel the trees of the flows among these jobs, which can add no child job while they are locked.
+
+    A worker locks a flow and its children in the order of their ids, so waiting for a child could deadlock. A child
+    that is locked or running gets only the request.
+    """
+    below = run_script(tx, request_cancel_below((job for job, flags, _ in locked if flags & Flag.FLOW), by, grace_us))
+    return [moved for state in PENDING_STATES if below for moved in _cancel_in_state(tx, state, below, "purge_lock")]
 
 
 def _record_cancelled(tx: Tx, moves: Sequence[Moved]) -> None:
@@ -192,9 +209,9 @@ def _record_cancelled(tx: Tx, moves: Sequence[Moved]) -> None:
         run_script(tx, record_uncounted((moved.job_id, RunResult.CANCELLED) for moved in moves))
 
 
-def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes]) -> list[Moved]:
+def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes], lock: str = "lock") -> list[Moved]:
     """Cancel the given jobs that are in this state (waiting, scheduled or ready), and return their state changes."""
-    locked = tx.each(f"lock_{state}", job_params(job_ids))
+    locked = tx.each(f"{lock}_{state}", job_params(job_ids))
     if locked:
         for name in ("cancel_finished", *CANCEL_STATEMENTS[state]):
             tx.many(name, job_params([job_id for job_id, _ in locked]))

@@ -12,15 +12,17 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from relet.formats.ids import id_text
-from relet.job.job import NewBatch, NewJob, options_of
-from relet.job.steps import SavedEnqueue, StepRow, StepState
+from relet.job.job import Flag, NewBatch, NewJob, options_of
+from relet.job.steps import Naming, SavedEnqueue, StepRow, StepState
 from relet.runtime.clock import jitter
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import SqlScript, Tx, run_script
 from relet.store.db.options import with_changes
 from relet.store.dependencies.waits import waits_for, waits_for_any
-from relet.store.flows.reading import flows_among, step_of
+from relet.store.flows.reading import step_of
 from relet.store.flows.recording import write_records
+from relet.store.flows.requirement import require_tree_support
+from relet.store.flows.tree import BY_FLOW, request_cancel
 from relet.store.flows.waits import wait_params
 from relet.store.jobs.control import find_and_cancel
 from relet.store.jobs.enqueue import enqueue_in
@@ -30,6 +32,18 @@ from relet.store.port.isolation import Selection
 from relet.store.port.values import Enqueued, VerifyResult
 
 # ── Starting and rerunning ──
+
+
+def adopt_children(tx: Tx, rows: Sequence[StepRow]) -> None:
+    """Make a locked flow responsible for the child jobs that it has just enqueued for these steps."""
+    flow_id = rows[0].job_id
+    # The flag takes the flow's cancel to `consequences`. A process of 0.10.0 cancels no tree, but leaves a notice.
+    tx.many("flow_flag", [{"job_id": flow_id, "flags": int(Flag.REPORTS_END)}])
+    if any(row.naming == Naming.AUTOMATIC for row in rows):  # 0.10.0 would raise the wrong error for a direct call.
+        require_tree_support(tx, flow_id)
+    # The statement that locked the flow does not see a request that was committed while it waited.
+    for (reason,) in tx.all("cancel_reason", job_id=flow_id):
+        run_script(tx, request_cancel({row.child_id: reason for row in rows if row.child_id}, BY_FLOW))
 
 
 def start_jobs(
@@ -84,7 +98,7 @@ def _add_to_count(tx: Tx, job_id: bytes, count: int) -> None:
     tx.many("retry_options", [{"job_id": job_id, "options": options}])
 
 
-# ── Cancelled branches and flows ──
+# ── Cancelled branches ──
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
@@ -107,23 +121,10 @@ def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
         tx.many("step_abandon", [asdict(row) for row in deleted])
     if unstarted:
         reason = f"flow {id_text(rows[0].job_id)} cancelled the branch that waited for this job"
-        request = {"reason": reason, "by": "its flow", "grace_us": 0}
-        tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in unstarted])
+        run_script(tx, request_cancel(dict.fromkeys(unstarted, reason), BY_FLOW))
         find_and_cancel(tx, unstarted)
     stored |= {(row.name, row.key): replace(row, child_id=None, due_at=None) for row in deleted}
     return [stored.get((row.name, row.key), row) for row in rows]
-
-
-def cancel_late_children(tx: Tx, flow_id: bytes, children: Sequence[NewJob]) -> None:
-    """Keep the child jobs that a flow has enqueued after its cancel request from starting, if it keeps its steps.
-
-    Such a flow has no undo job, which would cancel them. The request is read here, because the statement that locked the
-    flow does not see one that was committed while it waited.
-    """
-    requests = tx.all("cancel_reason", job_id=flow_id)
-    if requests and flows_among(tx, [flow_id])[0].undo_id is None:
-        request = {"reason": requests[0][0], "by": "its flow", "grace_us": 0}
-        tx.many("cancel_request", [{"job_id": child.id, **request} for child in children])
 
 
 def _lock_unstarted(tx: Tx, job_ids: Sequence[bytes]) -> list[bytes]:

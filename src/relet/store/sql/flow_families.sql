@@ -15,6 +15,13 @@ from relet.step s
 where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id and f.undoes is null)
   and s.child_id is not null and s.state <> 'done' and s.value is null;
 
+-- name: tree_fatal_children
+-- tags: bulk
+-- Return the child jobs that have made a flow fail, and whether each is a flow, except for defects and those with an undo.
+select s.job_id, s.child_id, (select count(*) from relet.flow c where c.job_id = s.child_id) from relet.step s
+where s.job_id = :job_id and s.round > 0 and s.fatal = 1 and s.state = 'failed' and s.child_id is not null
+  and s.defect is null and s.undo is null;
+
 -- name: step_waiting_flow
 -- tags: bulk
 -- Return the flow that waits for this child job (index step_children), unless it is an undo job.

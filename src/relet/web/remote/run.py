@@ -177,7 +177,7 @@ class RemoteRun(Run):
             arguments,
             claim.counters.attempt + 1,
             None if left is None else max(0, left[0] - self.age_us) / SECOND,
-            self.options.tags,
+            self.options.visible_tags,
             self.options.headers,
             self.options.trace,
             [_parent(parent) for parent in self.parents()] if self.registered.takes_context else None,

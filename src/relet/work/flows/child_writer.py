@@ -9,17 +9,16 @@ from contextlib import suppress
 import msgspec
 
 from relet.errors import ReletError
-from relet.job.job import NewBatch, NewJob
+from relet.job.job import NewJob
 from relet.store.port.flows import StepRecord
 
 MAX_CHILDREN_PER_WRITE = 100
-SaveSteps = Callable[[list[StepRecord], list[NewJob], list[NewBatch]], Awaitable[object]]
+SaveSteps = Callable[[list[StepRecord], list[NewJob]], Awaitable[object]]
 
 
 class _Child(msgspec.Struct, eq=False):
     record: StepRecord
     job: NewJob
-    batch: NewBatch
     is_saved: bool = False
 
 
@@ -34,9 +33,9 @@ class ChildWriter:
         self._lock = asyncio.Lock()
         self._waiting: list[_Child] = []
 
-    async def save(self, record: StepRecord, job: NewJob, batch: NewBatch) -> None:
+    async def save(self, record: StepRecord, job: NewJob) -> None:
         """Enqueue a child job together with its step. Raises the same errors as `Recorder.save_separately`."""
-        child = _Child(record, job, batch)
+        child = _Child(record, job)
         if job.options.unique is None:  # The lock of a unique key could hold up the whole group.
             self._waiting.append(child)
             async with self._lock:
@@ -53,8 +52,6 @@ class ChildWriter:
             await self._write(group)
 
     async def _write(self, group: list[_Child]) -> None:
-        await self._save_steps(
-            [child.record for child in group], [child.job for child in group], [child.batch for child in group]
-        )
+        await self._save_steps([child.record for child in group], [child.job for child in group])
         for child in group:
             child.is_saved = True

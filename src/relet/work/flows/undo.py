@@ -171,7 +171,9 @@ class Undo:
             # Ignore `Refused`, because a user may have just started to undo the same child flow.
             with self._app._shared_store.use() as store, suppress(Refused):
                 child = store.insights.flow(job_id)
-                if child is not None and child.state is State.DEAD and child.undo_id and not child.released:
+                if child is None or child.state is not State.DEAD or child.released:
+                    continue
+                if child.undo_id or store.insights.unfinished_children([job_id]):
                     try:
                         store.undo_dead(job_id, self._flow.run.claim.task)
                     except UniqueConflict as conflict:
