@@ -9,12 +9,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from relet.app.cancel_requests import CancelInTransaction
 from relet.errors import NotFound, Refused, UsageError
-from relet.formats.duration import Duration, to_us
+from relet.formats.duration import Duration
 from relet.formats.textsafe import describe
 from relet.job.job import NewBatch, NewJob, options_of
 from relet.logs import get_logger
-from relet.store.db.db_connection import Params, SqlScript, SqlStep
 from relet.store.external_tx.django import connection_to_commit, find_django_transaction, run_in_orm_thread
 from relet.store.jobs.enqueue import save_aliases
 from relet.store.port.inbox import OutboxEntry
@@ -92,12 +92,9 @@ class AtCommit:
     ) -> None:
         """Call `cancel` at the commit. Until then, the caller may already enqueue a new job with the same unique key."""
         app = self._app
-        grace_us = app.settings.cancel_grace_us if grace is None else to_us(grace, name="grace")
-        request = {"reason": reason, "by": app._audit_user(by), "grace_us": grace_us}
         joined = None if app._uses_override_store else find_django_transaction(lambda: app._transaction_writer.location)
         if joined is not None:
-            rows = [{"job_id": job_id, **request} for job_id in sorted(job_ids)]
-            app._transaction_writer.write(joined, partial(_request_cancels, rows))
+            CancelInTransaction(app, joined, reason, by, grace).write(job_ids)
         elif (app._uses_override_store or app._implicit_transaction()) and self._has_unique_key(job_ids):
             if app._uses_override_store:  # A test enqueues at once, so its cancel must not come later.
                 cancel()
@@ -119,7 +116,3 @@ async def in_callers_thread(app: object, call: Callable[[], T]) -> T:
     """Make a blocking call for async code, in the thread of its Django transaction if it has one."""
     owner = cast("EnqueueMixin", app)
     return await (run_in_orm_thread(call) if await owner._is_in_django_transaction(None) else owner._threads.run(call))
-
-
-def _request_cancels(rows: Sequence[Params]) -> SqlScript[None]:
-    yield SqlStep("cancel_request", rows)

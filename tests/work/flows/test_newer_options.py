@@ -134,6 +134,6 @@ def test_only_new_jobs_get_their_options_by_encoding():
         "operations/guessed_customers.py",  # It stores nothing.
         "store/jobs/insert_params.py",
         "store/sqlite/enqueue.py",
-        "work/flows/journal.py",  # The options of a new undo job.
+        "store/flows/undo.py",  # The options of a new undo job.
         "store/jobs/unique.py",  # It only reads a field from the result.
     }, "Encoding drops the fields of newer versions. Edit stored options with `with_changes`."

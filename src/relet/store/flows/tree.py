@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from relet.formats.ids import id_text
 from relet.job.job import options_of
+from relet.job.state import State
 from relet.store.db.db_connection import Row, SqlScript, SqlStep
 
 BY_FLOW = "its flow"
@@ -51,6 +52,18 @@ def request_cancel_below(
     if reasons:
         yield from request_cancel(reasons, by, grace_us)
     return sorted(reasons)
+
+
+def request_cancel_of_trees(
+    job_ids: Iterable[bytes], reason: str, by: str, grace_us: int | None = None
+) -> SqlScript[dict[bytes, State]]:
+    """Request the cancel of the unfinished ones among these jobs, and of their trees. Return each existing job's state."""
+    rows = yield SqlStep("job_state", [{"job_id": job_id} for job_id in job_ids], fetch=True)
+    states = {job_id: State(state) for state, job_id in rows}
+    unfinished = [job_id for job_id, state in states.items() if not state.ended]
+    yield from request_cancel(dict.fromkeys(unfinished, reason), by, grace_us)
+    yield from request_cancel_below(unfinished, by, grace_us)
+    return states
 
 
 def may_stop(row: Row) -> bool:
