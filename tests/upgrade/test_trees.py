@@ -66,14 +66,14 @@ class Library:
         (deployment.folder / "library.py").write_text(LIBRARY)
         self.run(NEW, "-m", "relet", "migrate")
 
-    def run(self, source: Path, *argv: str, **variables: str) -> str:
-        assert self.deployment.start(source, "command", *argv, **variables).wait(120) == 0
+    def run(self, source: Path, *argv: str, status: int = 0, **variables: str) -> str:
+        assert self.deployment.start(source, "command", *argv, **variables).wait(120) == status
         return (self.deployment.folder / "command.out").read_text().strip()
 
     def enqueue(self, task: str):
         return self.app.job(self.run(NEW, "-c", f"import library; print(library.{task}.enqueue().id)"))
 
-    def burst(self, source: Path, queues: str = "default,gpu", **variables: str) -> None:
+    def burst(self, source: Path, queues: str = "default,gpu", **variables) -> None:
         self.run(source, "-m", "relet", "worker", "-A", "library:app", "-q", queues, "--burst", **variables)
 
     @contextmanager
@@ -131,9 +131,9 @@ def test_old_worker_never_resumes_a_flow_whose_direct_call_became_a_job(library:
     library.burst(library.old)
     (child,) = library.app.jobs.list(task="library.parse")
     assert child.state == "ready"
-    library.burst(NEW, "gpu")
+    library.burst(NEW, "gpu", status=1)
     claims = len(job.attempts)
     library.burst(library.old)
     assert len(job.attempts) == claims
-    library.burst(NEW)
+    library.burst(NEW, status=1)
     assert (job.result(0), library.app.dead.list()) == (["ProcessDied", "TimeoutError"], [])

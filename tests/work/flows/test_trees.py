@@ -274,7 +274,7 @@ def test_caught_failure_is_resolved_when_the_flow_succeeds(app: App, t: Harness,
 def test_resolution_names_the_flow_and_keeps_an_operators_note(app: App, t: Harness, bed: Bed):
     job = Pipeline(app).ingest.enqueue("run_all")
     t.run_until_idle()
-    app.dead.resolve(children(app, job)["parse[0]"].id, "asked the customer")
+    app.dead.resolve(children(app, job)["parse[0]"].id, note="asked the customer")
     app.emit("reviewed")
     t.run_until_idle()
     assert sorted(bed.rows("select notes from relet.dead")) == [("asked the customer",), (f"caught by flow {job.id}",)]
