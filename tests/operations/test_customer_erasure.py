@@ -167,7 +167,7 @@ def test_cancels_no_job_of_another_customer(app, t, sync):
     sync.options(after=sync.options(after=first).enqueue(7)).enqueue(8)
     resell.enqueue(7)
     t.run_until_idle()
-    assert app.customers.erase(7).left == {"jobs that are tied to other work": 4}
+    assert app.customers.erase(7).left == {"jobs that are tied to other work": 3}
     t.play("2h")
     assert app.customers.erase(7).done
     assert [(job.args["who"], job.state) for job in app.jobs.list()] == [(8, "succeeded")] * 2

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from uuid import UUID
 
 import pytest
-from msgspec.structs import fields
 
 from relet import App, Reject
 from relet.errors import Refused
@@ -78,7 +77,7 @@ def test_copy_of_a_job_expires_like_a_newly_enqueued_job(
 
 
 def test_options_left_out_of_a_job_copy_get_their_default_values():
-    assert {field.name: field.default for field in fields(Options) if field.name in NOT_COPIED} == NOT_COPIED
+    assert {name: getattr(Options(), name) for name in NOT_COPIED} == NOT_COPIED
 
 
 def test_rerun_with_new_arguments_recomputes_the_unique_key_and_the_tenant(app: App):

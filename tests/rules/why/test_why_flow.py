@@ -7,7 +7,7 @@ import pytest
 
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.rules.why.flows import MAX_LISTED, explain_undo, explain_waits
+from relet.rules.why.flows import MAX_LISTED, explain_children, explain_undo, explain_waits
 
 ID = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
 
@@ -26,9 +26,9 @@ def test_flow_explanation_says_that_an_interrupted_step_has_not_been_undone() ->
     assert sentence.startswith("Not undone: interrupted.")
 
 
-@pytest.mark.parametrize(("undo_state", "go_on"), [(State.WAITING, True), (State.SUCCEEDED, False)])
-def test_explanation_of_a_pending_undo_lists_the_child_jobs_still_running(undo_state: State, go_on: bool) -> None:
-    sentences = explain_undo(ID, bytes(16), undo_state, [step("ship", StepKind.RUN, child_id=b"1" * 16)])
+@pytest.mark.parametrize(("state", "go_on"), [(StepState.OPEN, True), (StepState.DONE, False)])
+def test_explanation_of_a_dead_flow_lists_the_child_jobs_still_running(state: StepState, go_on: bool) -> None:
+    sentences = explain_children(ID, [step("ship", StepKind.RUN, state=state, child_id=b"1" * 16)])
     assert ("go on: ship" in " ".join(sentences)) is go_on
 
 

@@ -167,6 +167,7 @@ def test_dead_letter_includes_arguments_error_and_counters(store: Store) -> None
         None,
         None,
         None,
+        "Reject",
     )
 
 

@@ -348,7 +348,7 @@ def test_worker_list_includes_live_workers_recently_stopped_ones_and_those_with_
     assert (row.id, row.queues, row.offers, row.busy, row.done, row.failed) == (
         live.id,
         '["a", "b"]',
-        '["gpu=a100", "relet_flows=2", "relet_flows=3"]',
+        '["gpu=a100", "relet_flows=2", "relet_flows=3", "relet_flows=4"]',
         1,
         7,
         2,

@@ -1,7 +1,8 @@
 -- Stores what makes a flow and its child jobs one thing. Older workers do not read this.
 
-lock table relet.dead, relet.step, relet.control in access exclusive mode;
+lock table relet.step, relet.attempt, relet.dead, relet.control in access exclusive mode;
 
+alter table relet.attempt add column error_kind text;
 alter table relet.dead add column error_kind text;
 alter table relet.step add column child_error_kind text;
 alter table relet.control add column has_default_grace integer not null default 0;
