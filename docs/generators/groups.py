@@ -19,7 +19,7 @@ SETTINGS = {
 }
 TASK_OPTIONS = {
     "Everyday options": "queue priority retry max_attempts timeout unique atomic",
-    "Deadlines and failures": "expires deadline at_most_once max_crashes breaker",
+    "Deadlines and failures": "expires deadline on_failure on_cancel at_most_once max_crashes breaker",
     "Duplicates and order": "on_conflict debounce max_wait rerun order order_on_dead",
     "Limits and routing": "limits fair_by requires",
     "Child processes": "executor memory cpu",

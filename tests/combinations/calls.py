@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Any
 
+from relet import State
+
 Spec = dict[str, Any]
 
 OWN_KEYS = ("name", "task", "customer", "does", "children", "starts")
@@ -30,10 +32,14 @@ TASKS = (
     "limited_flow",
     "chunked",
     "chunked",
+    "handled",
+    "handled_flow",
 )
 ONCE = ("once", "limited_once")
 """The tasks with `at_most_once`."""
-FLOWS = ("flow", "limited_flow")
+FLOWS = ("flow", "limited_flow", "handled_flow")
+HANDLERS = {State.DEAD: "on_failure", State.CANCELLED: "on_cancel"}
+"""The handlers of the tasks "handled" and "handled_flow"."""
 BEHAVIOURS = ("fail", "reject", "reject", "fail once", "snooze", "overrun")
 FLOW_BEHAVIOURS = ("fail", "reject", "sleep", "wait", "timed wait")
 
@@ -60,7 +66,10 @@ OPTIONS: dict[str, tuple[float, Draw]] = {
     "unique": (0.3, _with_unique_key()),
     "on_conflict": (
         0.12,
-        lambda rng, _: {"unique": "key1", "on_conflict": rng.choice(("replace", "replace", "raise"))},
+        lambda rng, _: {
+            "unique": "key1",
+            "on_conflict": rng.choice(("replace", "replace", "supersede", "supersede", "raise")),
+        },
     ),
     "debounce": (0.06, _with_unique_key(debounce=3)),
     "max_wait": (0.03, _with_unique_key(debounce=3, max_wait=4)),

@@ -13,7 +13,7 @@ from uuid import UUID
 from relet import State
 from relet.clock import ManualClock
 from relet.records import JobInfo
-from tests.combinations.calls import Spec, nested_in, unique_key_of
+from tests.combinations.calls import HANDLERS, Spec, nested_in, unique_key_of
 from tests.support.units import SECOND
 
 
@@ -28,7 +28,7 @@ class KnownJob:
     name: str
     info: JobInfo
     spec: Spec
-    """The call that created the job, or that created its original. It is empty for the undo job of a flow."""
+    """The call that created the job, or that created its original. It is empty for an undo job or a handler."""
     position: int
     """The number of jobs that were enqueued before it."""
     not_before: float = -inf
@@ -100,6 +100,15 @@ class Model:
         if self._violations:
             raise Violation(self._violations[0])
 
+    def note_handler(self, handler_id: UUID, ended_id: UUID, end: str) -> None:
+        """Check a handler that is running: it must fit its job's end, and must not follow that job's success."""
+        handler, ended = self.jobs[handler_id], self.jobs[ended_id]
+        self.effects[handler.info.task] += 1
+        if HANDLERS[State(end)] != handler.info.task:
+            self.report(f"{handler.info.task} has run for {ended}, which had ended as {end}")
+        if ended.info.state is State.SUCCEEDED:
+            self.report(f"{handler.info.task} has run after the success of {ended}")
+
     def name_of(self, some_id: UUID) -> str:
         return next((name for name, known in self.ids.items() if known == some_id), str(some_id))
 
@@ -164,7 +173,7 @@ class Model:
 
     def _add(self, info: JobInfo) -> KnownJob:
         spec = self.calls.get(info.args.get("name", ""), {})
-        name = spec.get("name", "undo")
+        name = spec.get("name", info.task if info.task in HANDLERS.values() else "undo")
         is_copy = bool(spec) and any(job.spec is spec for job in self.jobs.values())
         while self.ids.get(name, info.id) != info.id:
             name += "'"

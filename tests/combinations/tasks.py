@@ -5,7 +5,7 @@ from typing import Any
 
 from relet import App, Breaker, Call, Context, Flow, Limit, Reject, Retry, Snooze
 from relet.errors import NotFound
-from tests.combinations.calls import Spec, options_of
+from tests.combinations.calls import FLOWS, HANDLERS, Spec, options_of
 from tests.combinations.model import Model
 from tests.support.units import SECOND
 
@@ -46,6 +46,16 @@ class Tasks:
         ):
             app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
 
+        def handle(ctx: Context, customer: str) -> None:
+            for ended in ctx.parents:  # A copy of a handler has none.
+                self.model.note_handler(ctx.job_id, ended.id, ended.outcome)
+            if customer == "bob" and ctx.attempt == 1:
+                raise RuntimeError("failed on purpose")
+
+        handlers = {option: app.task(name=option, retry=RETRY)(handle) for option in HANDLERS.values()}
+        app.task(name="handled", retry=RETRY, max_crashes=2, **handlers)(job)
+        app.task(name="handled_flow", retry=RETRY, max_crashes=2, **handlers)(flow)
+
         breaker = app.breaker(BREAKER, Breaker())
 
         def guarded(ctx: Context, name: str, customer: str) -> str:
@@ -72,6 +82,8 @@ class Tasks:
         if "at" in options:
             options["at"] = datetime.fromtimestamp(self.app.clock.now() / SECOND, UTC) + timedelta(seconds=spec["at"])
         task = self.app.tasks[spec.get("task", "plain")]
+        if task.name in FLOWS and options.get("on_conflict") == "replace":
+            options["rerun"] = True
         arguments = [spec["name"], spec.get("customer", "ann")]
         built = task.options(**options).call(*arguments[: 1 if task.name == "chunked" else 2])
         return built.after(*(siblings[name] for name in parents if name in siblings))

@@ -12,7 +12,7 @@ from tests.combinations.player import STEPS
 from tests.combinations.sequences import Stage
 from tests.support.tiers import SCALE
 
-DECLARED_BY_TASKS = {"retry", "limits", "max_crashes", "at_most_once"}
+DECLARED_BY_TASKS = {"retry", "limits", "max_crashes", "at_most_once", "on_failure", "on_cancel"}
 LEFT_OUT = {
     "searchable": "It changes only how a job is found.",
     "version": "It matters only when the code changes. tests/work/flows/test_versions.py deploys it.",
@@ -49,7 +49,7 @@ def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: S
     for seed in range(30):
         sqlite_stage.run(seed)
 
-    assert {*OPTIONS, "tx", "shared chunk"} - (+sqlite_stage.effects).keys() == set()
+    assert {*OPTIONS, "tx", "shared chunk", "on_failure", "on_cancel"} - (+sqlite_stage.effects).keys() == set()
     assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 

@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 from tests.explorer.program import Call
-from tests.explorer.tasks import PIECES
+from tests.explorer.tasks import PIECES, SAGAS
 from tests.explorer.themes import BUSY_KEYS, Style
 
 
@@ -22,7 +22,7 @@ class CallSource:
         rng = self._rng
         call = self._draw_bare(flow_chance=0.8)
         call.options = self._draw_options(call)
-        if call.task == "saga" or call.task in PIECES:
+        if call.task in SAGAS or call.task in PIECES:
             call.children = tuple(self._draw_child(call) for _ in range(rng.choice((0, 1, 2))))
         if parents and self._sometimes(0.5, "after"):
             call.after = tuple(rng.sample(parents, min(len(parents), rng.choice((1, 1, 2)))))
@@ -36,7 +36,7 @@ class CallSource:
         rng = self._rng
         call = Call(f"j{next(self._numbers)}", rng.choice(self._style.tasks), rng.choice(("ann", "ann", "bob")))
         if self._sometimes(flow_chance, "flows"):
-            call.task = "impatient" if rng.random() < 0.15 else "saga"
+            call.task = "impatient" if rng.random() < 0.15 else SAGAS[self._style.has("handlers")]
             call.waits_with = rng.choice((None, "wait_for", "first"))
         if rng.random() < self._style.failure_chance:
             call.first_run = rng.choice(("reject", "reject", "fail"))
@@ -57,6 +57,8 @@ class CallSource:
         options: dict[str, Any] = {}
         if self._style.has(*BUSY_KEYS) or self._sometimes(0.85, "unique"):
             options |= {"unique": rng.choice(self._style.keys), **rng.choice(self._style.conflicts)}
+        if options.get("on_conflict") == "replace" and call.task in (*SAGAS, "impatient"):
+            options["rerun"] = True
         if self._sometimes(0.75, "order"):
             options |= {"order": rng.choice(self._style.keys), **rng.choice(({}, {"order_on_dead": "continue"}))}
         if self._sometimes(0.7, "fair"):

@@ -12,7 +12,7 @@ from relet.maintain.outbox import KEEP_RECEIPTS_US, OutboxRelay
 from tests.explorer.actions import ACTIONS, SCHEDULE
 from tests.explorer.checks.states import check_purge
 from tests.explorer.history import Batch, Message, QueuePause, Write
-from tests.explorer.maintenance import MAINTENANCE
+from tests.explorer.maintenance import maintain
 from tests.explorer.process import Process
 from tests.explorer.program import (
     Act,
@@ -177,7 +177,7 @@ class Client(Process):
             self.server.advance(TICK_US)
         with self.app._shared_store.use() as store:
             for task in operation.tasks:
-                self.do_duty("maintenance", partial(MAINTENANCE[task], store, self.history.ids))
+                self.do_duty("maintenance", partial(maintain, task, self.app, store, self.history.ids))
 
     def _reclaim(self, operation: Reclaim) -> None:
         if (session := self._workers[operation.worker].session) is None:

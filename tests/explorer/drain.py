@@ -41,7 +41,7 @@ class Drain:
             self._server.advance(MS)
             self._relay()
             self._refresh()
-            if not self._history.jobs_in(*UNFINISHED) and not self._maintain(("fan out",)):
+            if not self._history.jobs_in(*UNFINISHED) and not self._maintain(("fan out", "notices")):
                 return
             if self._work() or self._maintain() or self._let_time_pass() or self._sweep():
                 continue

@@ -30,7 +30,7 @@ class OperationSource:
         weights = {
             self._produce: 4,
             self._work: 8,
-            self._maintain: 4 if style.has("flows", "mailbox") else 2,
+            self._maintain: 4 if style.has("flows", "mailbox", "handlers", "supersede") else 2,
             self._act: len(style.actions),
             self._reclaim: 3 if style.loses_workers else 0,
             self._prune: 1 if style.prunes else 0,
@@ -96,11 +96,15 @@ class OperationSource:
 
     def _maintain(self, at: int) -> Maintain | None:
         states = ("waiting", "scheduled", "ready") if self._style.has("rates", "expiry") else ("waiting", "scheduled")
+        if self._style.has("handlers", "supersede"):
+            states += ("ready", "dead", "cancelled")
         if all(job.is_undo for job in self._history.jobs_in(*states)):
             return None
         tasks = ["resolve"]
         if self._style.has("flows", "mailbox"):
             tasks.append("deliver")
+        if self._style.has("handlers", "supersede"):
+            tasks += self._rng.choice((["notices"], ["cancels"], ["cancels", "notices"]))
         if self._style.has("fair"):
             tasks.append("wake held")
         extra = self._rng.choice(("fan out", "fan out", "fan out", "cancels", "sweep lines", "repair"))

@@ -99,6 +99,15 @@ class Job:
     """Whether it has ever ended. It may have been retried since."""
     succeeded: float = NEVER
     cancelled: float = NEVER
+    bad_ends: list[int] = field(default_factory=list)
+    """The moments at which it was seen to die or to be cancelled."""
+    turns: list[int] = field(default_factory=list)
+    """The moments of the turns that have started its function."""
+
+    @property
+    def handles(self) -> UUID | None:
+        """For a handler, the job whose bad end has started it."""
+        return UUID(self.options["handles"]) if "handles" in self.options else None
 
     @property
     def has_succeeded(self) -> bool:
@@ -195,5 +204,7 @@ class History:
         job.state = state
         job.last_moved = self.moment()
         job.has_ended |= state not in UNFINISHED
+        if state in ("dead", "cancelled"):
+            job.bad_ends.append(job.last_moved)
         if state == "succeeded":
             job.succeeded = job.last_moved

@@ -26,6 +26,9 @@ LIMITS = {
 }
 """The tasks that differ only in their limits."""
 
+SAGAS = ("saga", "handled_saga")
+"""The same flow without and with handlers."""
+
 CHECKPOINTED_PIECES = ("first", "second")
 LAST_PIECE = "last"
 ATOMIC_TASKS = ("atomic", "serializable", "atomic_with_outbox")
@@ -40,10 +43,11 @@ _WRITE_PIECE = "insert into ledger values (%s, %s, %s)"
 
 
 def declare_tasks(process: "Process") -> None:
-    _declare_plain_tasks(process)
+    handlers = _declare_handlers(process)
+    _declare_plain_tasks(process, handlers)
     _declare_transactional_tasks(process)
     _declare_atomic_tasks(process)
-    _declare_flows(process)
+    _declare_flows(process, handlers)
     _declare_mailbox(process)
 
 
@@ -66,12 +70,23 @@ def _finish_transaction(process: "Process", name: str) -> None:
     _fail_if_described(process, name)
 
 
-def _declare_plain_tasks(process: "Process") -> None:
+def _declare_handlers(process: "Process") -> dict[str, Any]:
+    """Return the options of a task with handlers. Those of the customer "bob" need a second attempt."""
+
+    def handle(ctx: Context, customer: str) -> None:
+        if customer == "bob" and ctx.attempt == 1:
+            raise RuntimeError("on purpose")
+
+    return {option: process.app.task(name=option, **_OPTIONS)(handle) for option in ("on_failure", "on_cancel")}
+
+
+def _declare_plain_tasks(process: "Process", handlers: dict[str, Any]) -> None:
     def plain(name: str, customer: str) -> None:
         _fail_if_described(process, name)
 
     for task, limits in LIMITS.items():
         process.app.task(name=task, limits=limits, **_OPTIONS)(plain)
+    process.app.task(name="handled", **handlers, **_OPTIONS)(plain)
 
     @process.app.chunk_task(name="chunked", size=3, **_OPTIONS)
     def chunked(name: list[str]) -> None:
@@ -115,7 +130,7 @@ def _declare_atomic_tasks(process: "Process") -> None:
     declare("atomic_with_outbox", process.outbox_database)
 
 
-def _declare_flows(process: "Process") -> None:
+def _declare_flows(process: "Process", handlers: dict[str, Any]) -> None:
     app = process.app
 
     @app.task(name="pay")
@@ -143,6 +158,8 @@ def _declare_flows(process: "Process") -> None:
                 flow.first({EVENT: bool, "stop": bool})
         _fail_if_described(process, name)
         flow.publish("status", "done")
+
+    app.task(name="handled_saga", **handlers, **_OPTIONS)(saga.fn)
 
     @app.task(name="impatient", **_OPTIONS)
     async def impatient(flow: AsyncFlow, name: str, customer: str) -> None:

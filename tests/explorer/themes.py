@@ -24,6 +24,7 @@ BUSY_KEYS: dict[str, dict[str, Any]] = {
     "rerun": {"rerun": True},
     "debounce": {"debounce": "5m"},
     "replace": {"on_conflict": "replace", "rerun": True},
+    "supersede": {"on_conflict": "supersede", "rerun": True},
 }
 """The features in which all calls have the same unique key, with these options."""
 FEATURES = {
@@ -48,6 +49,7 @@ FEATURES = {
         ("bulk cancel", "bulk snooze", "bulk prioritize", "bulk retry", "bulk delete", "again", "resolve dead")
     ),
     "flows": Feature(("undo", "cancel", "keep steps")),
+    "handlers": Feature(("retry", "retry", "cancel", "retry all"), ("handled",)),
     "mailbox": Feature(),
     "schedule": Feature(("pause schedule", "resume schedule")),
     "outbox": Feature(("drain", "delete")),
@@ -62,6 +64,8 @@ THEMES = (
     *("outbox+order", "outbox+after+batch", "outbox+unique", "outbox+mailbox"),
     *("receipts", "receipts+unique", "checkpoints", "checkpoints+unique", "checkpoints+order+after"),
     *("rates", "rates+unique", "rates+order+expiry"),
+    *("supersede", "supersede+after", "supersede+flows", "outbox+supersede"),
+    *("handlers", "handlers+unique+after", "handlers+supersede", "handlers+supersede+flows"),
 )
 
 COMMON_ACTIONS = (
@@ -78,16 +82,18 @@ class Style:
     def __init__(self, theme: str, rng: Random) -> None:
         self._names = theme.split("+")
         features = [FEATURES[name] for name in self._names]
-        is_busy = self.has(*BUSY_KEYS)
+        is_busy = self.has(*BUSY_KEYS) and not self.has("handlers")
         tasks = [task for feature in features for task in feature.tasks] or ["plain"]
         actions = [*COMMON_ACTIONS, *(action for feature in features for action in feature.actions * 2)]
         self.tasks = rng.choices(tasks, k=rng.choice((1, 2)))
         self.actions = rng.sample(actions, rng.choice((0, 1) if is_busy else (0, 2, 3, 4)))
         self.first_actions = [each.first_action for each in features if each.first_action and rng.random() < 0.3]
-        self.keys = "a" if is_busy else rng.choice(("a", "a", "ab"))
+        self.keys = "a" if self.has(*BUSY_KEYS) else rng.choice(("a", "a", "ab"))
         self.conflicts = self._draw_conflicts(rng)
         self.transactions = self._draw_transactions(rng)
         self.failure_chance = rng.choice((0, 0, 0, 0.3) if is_busy else (0, 0.2, 0.5))
+        if self.has("handlers"):
+            self.failure_chance += 0.3
         self.loses_workers = rng.random() < (0.8 if self.has("receipts", "checkpoints") else 0.15)
         self.prunes = rng.random() < 0.15
         self.after_message = ("continue", rng.choice(("continue", "return", "return", "again")))

@@ -90,6 +90,8 @@ class Worker(Process):
         judged = {claim.job_id: self._judge(claim, began) for claim in claims}
         for run, outcome in self.session.run_all(claims):
             start, objections = judged[run.claim.job_id]
+            if outcome.started:
+                starts.record_turn(history, history.jobs[UUID(bytes=run.claim.job_id)], began)
             if start and outcome.started:
                 starts.record(history, start, objections, began)
             outcome, answer = self.session.conclude(run, outcome)

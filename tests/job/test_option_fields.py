@@ -13,7 +13,7 @@ FIELDS = Options.__struct_fields__
 COPIED = {
     *("timeout_us", "expires_us", "deadline_us", "max_attempts", "max_crashes", "at_most_once"),
     *("unique", "rerun", "gates", "fair", "customer", "enqueued_for", "order", "order_continues"),
-    *("tags", "headers", "trace", "notify", "searchable", "input", "input_name", "fingerprint"),
+    *("tags", "headers", "trace", "notify", "handlers", "searchable", "input", "input_name", "fingerprint"),
     *("external_id", "external_timeout_us", "related_ids", "reports_end"),
 }
 """The fields that describe the call, and which a copy of the job therefore keeps."""
@@ -39,7 +39,7 @@ ON_MERGE = {
             "copied_by",
             "replaces_cut_run",
         ),
-        *("alone", "shared_timeout", "chunk_size", "memory_needed_bytes"),
+        *("alone", "shared_timeout", "chunk_size", "memory_needed_bytes", "handlers", "handles"),
     },
     "computed": {"expires_us", "deadline_us", "backdated_us", "merged_reruns", "merged_at"},
 }

@@ -201,6 +201,7 @@ class PostgresBed(Bed):
             "silence",
             "task_fingerprint",
             "end_notice",
+            "handler",
             "idempotency_key",
             "adapter_value",
             "bulk_action",

@@ -24,7 +24,7 @@ SMALL_TABLES = {
 SMALL_INDEXES = {
     "The index holds only the rows that workers have yet to process.": (
         "budget_untold bulk_action_open event_undelivered schedule_pending schedule_untold slot_marked step_pending"
-        " waiting_untold"
+        " waiting_untold end_notice_new"
     ),
     "The index has at most a row for each queue or continuous routine.": "firing_kept_up outage_open",
 }
@@ -111,6 +111,7 @@ DELIBERATE_SCANS = {
         "end_notice_prune": "end_notice",
         "end_notice_tasks": "end_notice",
         "firing_before_change": "firing",
+        "handler_prune": "handler",
         "outages_move": "outage",
         "outages_prune": "outage",
         "prune_firings": "firing",

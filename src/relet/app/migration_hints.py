@@ -80,7 +80,7 @@ _OPTION_ADVICE = (
     ),
     ("retry_jitter", "retry", "retry=Retry(5, jitter=False)"),
     ("retry_kwargs", "retry", "retry=Retry(5, first=…), which counts the first attempt too"),
-    ("base on_failure on_success", "retry", "a hook: @app.around_run(task) or @app.on_dead"),
+    ("base on_success", "retry", "a hook, @app.around_run(task), or on_failure=another_task"),
     ("serializer", "retry", "nothing: arguments and results are always JSON"),
     ("track_started", "retry", "nothing: job.state always shows that a job is running"),
     ("bind context", "retry", "a first parameter ctx: Context"),

@@ -13,6 +13,7 @@ The trailer is the tree as compressed JSON, with a space for each 0 bit and a ta
 from __future__ import annotations
 
 import zlib
+from collections.abc import Collection
 from functools import lru_cache
 from typing import Any
 
@@ -74,6 +75,14 @@ def as_member(name: str, text: str) -> str:
     details = read(text)
     member = f"{{{msgspec.json.encode(name).decode()}:{text.rstrip()}}}"
     return attach(member, {f".{name}": details} if details else {})
+
+
+def without_arguments(text: str, names: Collection[str]) -> str:
+    """Return a job's arguments without these, and leave the others unchanged. Raises `msgspec.MsgspecError`."""
+    members = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+    kept = msgspec.json.encode({name: raw for name, raw in members.items() if name not in names}).decode()
+    dropped = {f".{name}" for name in names}
+    return attach(kept, {path: details for path, details in read(text).items() if path not in dropped})
 
 
 def stored_arguments(text: str) -> dict[str, Any]:

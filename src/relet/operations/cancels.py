@@ -57,11 +57,17 @@ def require_choice(call: Invocation, request: ChangeRequest, rest: str) -> None:
 
 
 def without_undo_jobs(store: Store, request: ChangeRequest, rows: Sequence[JobRow]) -> list[JobRow]:
-    """Leave undo jobs and their child jobs out of the matches of a cancel, unless its filter names a task."""
+    """Leave undo jobs, their child jobs and handlers out of the matches of a cancel, unless its filter names a task.
+
+    Otherwise a long cancel would reach the jobs that are to clean up after it.
+    """
     if request.verb not in ("cancel", "purge") or request.ids is not None or request.query.task:
         return list(rows)
     undoing = _flows_undone_by(store, rows)
-    return [row for row in rows if row.id not in undoing]
+    handlers = (
+        set[bytes]() if request.includes_handlers else {row.id for row in rows if options_of(row.options).handles}
+    )
+    return [row for row in rows if row.id not in undoing and row.id not in handlers]
 
 
 def _flows_undone_by(store: Store, rows: Sequence[JobRow]) -> dict[bytes, bytes]:

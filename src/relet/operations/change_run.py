@@ -48,6 +48,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """The label of the step from which to retry flows."""
     flows: str = ""
     """What a cancel does to flows with steps to undo: "undo", "keep" or "spare". Empty if the caller has not chosen."""
+    includes_handlers: bool = False
+    """Whether a cancel by filter also reaches the jobs of `on_failure` and `on_cancel`."""
     dead_reason: str | None = None
     """The reason of death by which the caller has selected dead letters."""
     confirmed: bytes | None = None

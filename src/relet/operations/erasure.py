@@ -98,9 +98,12 @@ def erase(call: Invocation, params: EraseCustomer) -> Erasure:
         refuse_guess_for_erasure(call, params.value)
     schedules = _schedules_of(call, params)
     names = [schedule.name for schedule in schedules if schedule.kind is ScheduleKind.SCHEDULE]
-    for name in () if params.dry_run else names:
-        _erase_schedule(call, name)
+    if names and not params.dry_run:
+        _mute_handlers(call, params)  # Deleting a schedule cancels its queued runs.
+        for name in names:
+            _erase_schedule(call, name)
     erased, left = (_preview_jobs if params.dry_run else _erase_jobs)(call, params)
+    call.ledger.jobs.pop(Effect.HANDLER_STARTED, None)
     left[ROUTINES] = len(schedules) - len(names)
     done = not any(count for what, count in left.items() if what not in (CALLER, OTHERS, SHARED))
     if params.field in (CUSTOMER, TENANT):
@@ -159,8 +162,8 @@ def _erase_schedule(call: Invocation, name: str) -> None:
 
 def _erase_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[str]]:
     """Cancel and delete the customer's jobs. Return how many were deleted, and how many are left for each reason."""
-    jobs, _ = _find_jobs(call, params)
-    is_late = _apply(call, params, "cancel", jobs, _jobs_to_keep(call, params, jobs)).more
+    jobs, kept = _mute_handlers(call, params)
+    is_late = _apply(call, params, "cancel", jobs, kept).more
     erased = 0
     # Deleting a dead job frees the jobs that it needed, so repeat until a pass deletes nothing.
     while not is_late:
@@ -179,6 +182,21 @@ def _erase_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[s
         _erase_holds(call, params)
     reasons = _reasons(call, jobs, _jobs_to_keep(call, params, jobs))
     return erased, _count_left({job_id: reasons.get(job_id, UNFINISHED) for job_id in jobs}, jobs, shared)
+
+
+def _mute_handlers(call: Invocation, params: EraseCustomer) -> tuple[dict[bytes, _Job], dict[bytes, str]]:
+    """Keep the jobs that will be erased from starting handlers. Return the customer's jobs, and those that must be kept.
+
+    This comes before the first cancel, which can reach other jobs through their dependencies.
+    """
+    jobs, _ = _find_jobs(call, params)
+    kept = _jobs_to_keep(call, params, jobs)
+    doomed = [job_id for job_id in jobs if job_id not in kept and (call.confirmed is None or job_id in call.confirmed)]
+    for batch in in_batches(doomed):
+        is_spared = not (params.undo_steps or params.keep_steps)
+        spared = call.store.insights.family(batch, only_flows=True).jobs_that_undo if is_spared else ()
+        call.store.mute_handlers([job_id for job_id in batch if job_id not in spared])
+    return jobs, kept
 
 
 def _preview_jobs(call: Invocation, params: EraseCustomer) -> tuple[int, Counter[str]]:
@@ -288,6 +306,7 @@ def _apply(
         note=_REASON,
         grace_us=call.app.settings.cancel_grace_us,
         flows="undo" if params.undo_steps else "keep" if params.keep_steps else "spare",
+        includes_handlers=True,
     )
     states = VERBS[verb].states
     job_ids = [job_id for state in states for job_id, job in jobs.items() if job.state is state and job_id not in kept]

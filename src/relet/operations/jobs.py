@@ -32,6 +32,7 @@ from relet.operations.matching import (
     scan_states,
 )
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
+from relet.operations.perform import check_permission
 from relet.operations.selection import ManyJobs, OneJob, require_job
 from relet.operations.shown_values import newest_values, shown_value
 from relet.operations.streams import newest_parts
@@ -245,6 +246,9 @@ def enqueue(call: Invocation, params: EnqueueJob) -> EnqueuedJob:
     declared: Mapping[str, Any] = {} if params.by_name else call.app.tasks
     task = find_task(declared, params.task).name if declared else params.task
     options = enqueue_options(params, call.app.clock.now())
+    known = call.app.tasks.get(task)
+    if params.on_conflict == "supersede" and (known is None or known._spec.on_conflict != "supersede"):
+        check_permission(cancel, call.visitor)  # The caller, and not the task, has chosen to cancel other jobs.
     # A repeated request has the same `job_id`, and so creates no second job.
     job = call.enqueue(task, params.args, job_id=UUID(bytes=call.job_id), **options)
     call.audit.done = int(job.created)

@@ -42,6 +42,8 @@ _WORDINGS: Mapping[Effect, _Wording] = {
         "dependent job",
         is_omission=True,
     ),
+    Effect.HANDLER_STARTED: _Wording("This starts the on_cancel handler of {}."),
+    Effect.HANDLER_DROPPED: _Wording("This cancels {}.", "unstarted handler"),
     Effect.BATCH_FAILED: _Wording("This makes {} fail.", "batch"),
     Effect.RELATIVE_ENDED: _Wording("This can also end {} of the same flows.", "other job"),
     Effect.CHILD_RETRIED: _Wording("This also retries {}.", "child job"),

@@ -8,7 +8,7 @@ NEEDS_A_JOB = {
     *("queue", "needs", "limits", "breaker"),
     *("unique", "on_conflict", "debounce_us", "max_wait_us", "rerun", "order", "order_on_dead"),
     *("delay_us", "run_at", "after", "on_dep_failure", "tx", "idempotency_key"),
-    *("executor", "memory_bytes", "cpu_us", "at_most_once"),
+    *("executor", "memory_bytes", "cpu_us", "at_most_once", "on_failure", "on_cancel"),
     *("flow", "idle_us", "chunk", "is_adapted", "ignores_timeout", "external_timeout_us"),
 }
 """The fields whose promise `flow.step` cannot keep, because it calls the function directly."""

@@ -9,7 +9,7 @@ from uuid import UUID
 from relet import App
 from tests.explorer.actions import DISCARDING
 from tests.explorer.history import UNFINISHED, Enqueued, History, Job
-from tests.explorer.tasks import ATOMIC_TASKS, LAST_PIECE, PIECES
+from tests.explorer.tasks import ATOMIC_TASKS, LAST_PIECE, PIECES, SAGAS
 
 Violations = Iterator[tuple[str, object]]
 """What went wrong, and with which job or message."""
@@ -24,6 +24,7 @@ def check_outcomes(history: History, app: App) -> None:
     for violations in (
         _check_enqueues(history),
         _check_reruns(history),
+        _check_handlers(history),
         _check_errors(history),
         _check_sagas(history, app),
         _check_messages(history),
@@ -79,6 +80,17 @@ def _promises_a_run(enqueued: Enqueued) -> bool:
     return bool(options & {"rerun", "debounce"}) and not (enqueued.call.after or options & _MAY_PREVENT_A_RUN)
 
 
+def _check_handlers(history: History) -> Violations:
+    """Check that no end has started two handlers, and that the last end of a job has started one."""
+    for job in history.jobs.values():
+        handlers = [other for other in history.jobs.values() if other.handles == job.id]
+        if len(handlers) > len(job.bad_ends):
+            yield "one end has started two handlers", job.label
+        due = job.options.get("handlers", {}).get(job.state)
+        if due and not any(other.task == due and other.first_seen > job.bad_ends[-1] for other in handlers):
+            yield "a bad end has started no handler", job.label
+
+
 def _check_errors(history: History) -> Violations:
     for job in history.jobs.values():
         if found := re.match(r"skipped: its dependency (\S+) .*no longer exists", job.error):
@@ -112,7 +124,7 @@ def _check_sagas(history: History, app: App) -> Violations:
     if history.jobs_in(*UNFINISHED) or any(job.is_undo for job in history.jobs_in("cancelled")):
         return
     for job in history.jobs_in("succeeded", "cancelled"):
-        if job.task != "saga":
+        if job.task not in SAGAS:
             continue
         if job.id in history.kept:
             # Only a flow that was undone and then retried has earlier payments, which it may have refunded.

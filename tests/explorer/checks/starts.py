@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.explorer.history import Enqueued, History, Start
+from tests.explorer.history import Enqueued, History, Job, Start
 from tests.explorer.tasks import LIMITS, RATED, STARTS_PER_TICK
 
 
@@ -48,6 +48,22 @@ def record(history: History, start: Start, objections: list[str], turn: TurnStar
             history.report.add_finding(f"safety: too many jobs started under the rate of a {owner}", start.job.label)
         elif len(counted) > STARTS_PER_TICK:
             history.report.add_finding(f"rate: a {owner} did not count the restart of a requeued job", start.job.label)
+
+
+def record_turn(history: History, job: Job, turn: TurnStart) -> None:
+    """Record that any job's function was called, and report a handler that a later run has overtaken."""
+    job.turns.append(turn.moment)
+    ended = history.jobs.get(job.handles) if job.handles else None
+    if ended is None or job.has_ended or history.has_attempted("reclaim", "release"):  # It may run a second time.
+        return
+    end = max((moment for moment in ended.bad_ends if moment < job.first_seen), default=job.first_seen)
+    key = ended.options.get("unique")
+    rivals = [
+        other for other in history.jobs.values() if (other.task, other.options.get("unique")) == (ended.task, key)
+    ]
+    later_turns = [*ended.turns, *(other.turns[0] for other in rivals if key and other.turns)]
+    if any(end < moment for moment in later_turns):
+        history.report.add_finding("safety: a handler ran after a later run had started", ended.label)
 
 
 def _rates_of(history: History, start: Start) -> Iterator[tuple[str, str]]:

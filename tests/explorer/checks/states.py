@@ -42,9 +42,11 @@ def _capacities_used(history: History, job: Job) -> Iterator[_Capacity]:
 
 
 def check_purge(history: History, began: int, skipped: int) -> None:
-    """Check that a purge has counted the jobs that it has left where they were. It spares undo jobs."""
+    """Check that a purge has counted the jobs that it has left where they were. It spares undo jobs and handlers."""
     history.refresh()
-    left = [job.label for job in history.jobs_in(*PENDING) if job.last_moved < began and not job.is_undo]
+    left = [
+        job.label for job in history.jobs_in(*PENDING) if job.last_moved < began and not (job.is_undo or job.handles)
+    ]
     if len(left) > skipped:
         history.report.add_finding("safety: a purge skipped a job without saying so", left)
 

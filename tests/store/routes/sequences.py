@@ -159,7 +159,12 @@ class _Builder:
             fields |= rng.choice(({"delay_us": 5 * SECOND}, {"run_at": BEGINNING + 30 * SECOND}, {"run_at": BEGINNING}))
         if "unique" in used and "conflict" in used:
             debounce = {"on_conflict": "debounce", "debounce_us": 3 * SECOND, "rerun": True}
-            changing = [{"on_conflict": "replace"}, {"rerun": True}, debounce]
+            changing = [
+                {"on_conflict": "replace"},
+                {"on_conflict": "supersede", "rerun": True},
+                {"rerun": True},
+                debounce,
+            ]
             fields |= rng.choice([{"on_conflict": "raise"}, *([] if "order" in used else changing)])
         return NewJob(
             job_id,

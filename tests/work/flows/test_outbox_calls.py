@@ -121,7 +121,9 @@ def test_event_from_before_the_relay_is_kept_for_its_flow_but_not_for_a_copy(app
     assert result(t, app.jobs.again(job.id)) is None
 
 
-@pytest.mark.parametrize("options", [{"debounce": "1m"}, {"rerun": True}, {"on_conflict": "replace"}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{"debounce": "1m"}, {"rerun": True}, {"on_conflict": "replace"}, {"on_conflict": "supersede"}], ids=str
+)
 @pytest.mark.parametrize("calls", ["outbox direct", "direct outbox direct", "direct outbox", "outbox direct outbox"])
 def test_last_call_decides_the_arguments(app, echo, t, outbox, options, calls):
     task = echo.options(unique="all", **options)

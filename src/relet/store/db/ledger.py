@@ -23,6 +23,8 @@ class Effect(Enum):
     DEPENDENT_STARTED = auto()
     DEPENDENT_RESTORED = auto()
     DEPENDENT_LEFT_CANCELLED = auto()
+    HANDLER_STARTED = auto()
+    HANDLER_DROPPED = auto()
     BATCH_FAILED = auto()
     RELATIVE_ENDED = auto()
     CHILD_RETRIED = auto()
@@ -94,6 +96,11 @@ def note_steps(effect: Effect, steps: Iterable[FinishedStep]) -> None:
 def note_more_dependents() -> None:
     if (ledger := _OPEN.get()) is not None:
         ledger.has_more_dependents = True
+
+
+def is_noting() -> bool:
+    """Return whether a ledger is open, so that a note is worth a query."""
+    return _OPEN.get() is not None
 
 
 def is_rehearsal() -> bool:

@@ -176,6 +176,15 @@ def wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[
     return set(delayed)
 
 
+def wait_after_claim(job_id: bytes, parent_id: bytes) -> SqlScript[None]:
+    """Make a job wait for another one to end. This transaction has just moved the job from `running` to `scheduled`."""
+    row = {"job_id": job_id, "run_at": None}
+    yield SqlStep("recall_scheduled", [row])
+    yield SqlStep("cancel_scheduled", [row])
+    yield from wait_for_run([job_id], parent_id)
+    yield SqlStep("resolve_again", [row])
+
+
 # ── The runs of a schedule ──
 
 

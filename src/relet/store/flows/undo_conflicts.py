@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 from relet.job.job import options_of
 from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.db_connection import SqlScript, SqlStep
+from relet.store.dependencies.next_runs import wait_after_claim
 from relet.store.dependencies.stored_keys import key_range
 from relet.store.dependencies.waits import waits_for
 from relet.store.flows.tree import walk
@@ -38,12 +39,7 @@ def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
     """
     for flow_id, task, options in (yield SqlStep("flow_unique_key", [{"job_id": job} for job in flow_ids], fetch=True)):
         if undo_id := (yield from undo_ahead_of(flow_id, task, options_of(options).unique or "")):
-            row = {"job_id": flow_id, "child_id": flow_id, "parent_id": undo_id, "run_at": None}
-            yield SqlStep("recall_scheduled", [row])
-            yield SqlStep("cancel_scheduled", [row])
-            if (yield SqlStep("next_run_edge", [row], fetch=True)):
-                yield SqlStep("next_run_count", [row])
-            yield SqlStep("resolve_again", [row])
+            yield from wait_after_claim(flow_id, undo_id)
 
 
 def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:

@@ -151,5 +151,5 @@ class AdapterMethods(StoreMethods):
             return state in (State.WAITING, State.SCHEDULED, State.READY)
 
     def prune_adapter_rows(self, limit: int) -> bool:
-        """Delete a batch of expired values, and of notices about deleted jobs. Return whether more may remain."""
-        return max(self._write_one(name, limit=limit) for name in ("adapter_value_prune", "end_notice_prune")) == limit
+        """Delete a batch of expired values. Return whether more may remain."""
+        return self._write_one("adapter_value_prune", limit=limit) == limit

@@ -115,6 +115,8 @@ def erase_traces(tx: Tx, job_ids: Sequence[bytes]) -> None:
     _erase_copies_in_flows(tx, jobs)
     _erase_celery_results(tx, jobs)
     _erase_corrections(tx, job_ids)
+    # Its row has the unique key of the job that it has handled.
+    tx.many("handler_erase", _by_id([job_id for job_id, options in jobs.items() if options.handles]))
 
 
 def _erase_copies_in_flows(tx: Tx, jobs: Mapping[bytes, Options]) -> None:

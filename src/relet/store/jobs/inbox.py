@@ -181,6 +181,7 @@ def write_dead_letters(tx: Tx, rejections: Sequence[InboxRejection]) -> None:
     ]
     tx.many("inbox_dead", dead)
     run_script(tx, record_uncounted((job.id, RunResult.DEAD) for job in jobs))
+    tx.many("end_notice_add", [{"job_id": job.id} for job in jobs if job.options.handlers])
     if to_notify := {job.id: State.DEAD for job in jobs if job.options.notify is not None}:
         run_script(tx, record_notify_events(to_notify))
 

@@ -150,6 +150,8 @@ class MaintenanceMethods(StoreMethods):
             "old batches": partial(_prune_batches, finished_older_us),
             "unused limit keys": _prune_limit_keys,
             "old cancel requests": one_statement("prune_controls"),
+            "old end notices": one_statement("end_notice_prune", limit=limit),
+            "old handlers": one_statement("handler_prune", limit=limit),
             "old sessions": one_statement("prune_sessions", older_us=finished_older_us),
             "old crash records": one_statement("prune_suspects"),
             "old schedule runs": one_statement("prune_firings", older_us=finished_older_us),

@@ -25,6 +25,8 @@ class PendingWork(Enum):
     CONTINUOUS = auto()
     """A task that runs in an endless loop (`continuous=True`) has an unfinished job."""
     CANCELS = auto()
+    END_NOTICES = auto()
+    """A job has died or was cancelled, and may have a handler to start."""
     UNRESOLVED = auto()
     """Some new jobs still need a check of whether their dependencies and limits allow them to run.
 

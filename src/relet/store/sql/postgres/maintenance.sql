@@ -58,12 +58,12 @@ select relet.sweep_retired(:limit::int4);
    and f.job_id < (select case when :older_us < 86400000000 then :before
                                else relet.day_id(relet.now_us() - :older_us - 172800000000) end)
    and f.finished_at < (select relet.now_us() - :older_us)
-   and not exists (relet.needed_by(f.job_id))
+   and not exists (relet.needed_by(f.job_id)) and not exists (relet.awaits_handler(f.job_id))
  order by f.job_id limit :limit)
 union
 (select early from relet.finished_early((select relet.day_id(relet.now_us() - :older_us + 86400000000)),
                                     (select relet.now_us() - :older_us), :limit::int4) early
- where not exists (relet.needed_by(early)))
+ where not exists (relet.needed_by(early)) and not exists (relet.awaits_handler(early)))
 order by 1 limit :limit;
 
 -- name: erase_lock
