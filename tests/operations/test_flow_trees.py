@@ -169,6 +169,18 @@ def test_search_finds_the_jobs_below_a_flow(app, book):
     assert [job.args for job in app.jobs.list(task="page", search=f"-tree:{book.id}")] == [{"n": -1}]
 
 
+def test_search_of_a_tree_pages_through_it_among_other_jobs(app, library):
+    app.enqueue_many(library.page.call(n) for n in range(30))
+    job = library.book.enqueue()
+    work_until_idle(app)
+    app.enqueue_many(library.page.call(n) for n in range(30))
+    found = []
+    while page := app.jobs.list(search=f"tree:{job.id}", limit=2, before=found[-1].id if found else None):
+        found += page
+    assert len({each.id for each in found}) == len(found) == 26
+    assert app.jobs.list(search=f"tree:{found[0].id} task:book") == []
+
+
 def test_list_of_flows_shows_roots_unless_it_is_filtered(app, library, book, site):
     tagged = library.ingest.options(tags={"note": '}"', "flow": book.id.hex}).enqueue(1)
     work_until_idle(app)
