@@ -32,11 +32,11 @@ class Fate(StrEnum):
 
     LOST = "lost silently"
     FAILED = "failed"
-    HELD = "held"
+    HELD = "stuck"
     RERUN = "rerun"
     FINISHED_TWICE = "finished twice"
     FINISHED_BUT_FAILED = "finished but failed"
-    FINISHED_BUT_HELD = "finished but held"
+    FINISHED_BUT_HELD = "finished but stuck"
 
 
 class Result(NamedTuple):

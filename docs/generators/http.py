@@ -99,7 +99,7 @@ def http() -> str:
         sender's job. For a token that may not read dead letters, `PATCH` fills in only `id`, `job_id` and `resolved`.
 
         In `/distributed/stats` and `/api/admin/workers/health`, each queue's `held` counts the jobs that are
-        [held back](../how-to/queues.md#see-what-holds-jobs-back). Some of them may also count as ready or scheduled. In
+        [kept waiting](../how-to/queues.md#see-what-holds-jobs-back). Some of them may also count as ready or scheduled. In
         the second route, `waiting` counts only ready jobs, and a wait for a limit does not change `healthy`.
         """,
     )

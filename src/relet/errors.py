@@ -59,13 +59,21 @@ class UsageError(ReletError, ValueError):
 
 
 class FlowHeld(UsageError):
-    """Relet has stopped a flow before it could repeat, skip or lose work. The message says how to go on.
+    """Relet has stopped a flow before it could repeat, skip or lose work. `cause` says why, and `remedy` how to go on.
 
-    The flow becomes a dead letter at once. Its steps are kept, and nothing is undone.
+    The flow becomes a dead letter at once, with the reason "held". Its steps are kept, and nothing is undone.
     """
 
     is_source_mistake = False
     """True if the source check has refused the flow before its first step."""
+
+    def __init__(self, cause: str, remedy: str = "") -> None:
+        super().__init__(cause, remedy)
+        self.cause = cause
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        return f"{self.cause} The flow is held, and its steps are kept. {self.remedy}".rstrip()
 
 
 class PayloadError(UsageError):

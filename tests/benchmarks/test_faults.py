@@ -56,7 +56,7 @@ def test_table_has_each_result_under_its_column():
 
     header, _, row = (line.split(" | ")[1:] for line in format_table(results, ["kill"], COLUMNS).splitlines())
 
-    assert (header[2], row[2]) == ("Relet, default", "3 held")
+    assert (header[2], row[2]) == ("Relet, default", "3 stuck")
 
 
 @pytest.mark.system

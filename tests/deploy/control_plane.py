@@ -35,7 +35,8 @@ class Namespace:
         return subprocess.run(command, input=stdin, env=env, capture_output=True, text=True, check=False)
 
     def helm(self, *arguments: str | Path) -> None:
-        result = self.run("helm", *arguments)
+        """Run a command without the chart's hook, whose pod could never end without a node."""
+        result = self.run("helm", *arguments, "--no-hooks")
         assert result.returncode == 0, result.stderr
 
     def kubectl(self, *arguments: str | Path, stdin: str = "") -> str:

@@ -196,7 +196,9 @@ def test_every_deployed_dashboard_lets_the_user_set_the_trusted_proxy_addresses(
 
 @pytest.mark.system
 def test_plain_kubernetes_manifests_match_the_rendered_helm_chart() -> None:
-    assert sorted(map(str, rendered())) == sorted(map(str, resources()))
+    assert sorted(map(str, rendered("--no-hooks"))) == sorted(map(str, resources()))
+    job = yaml.safe_load((DEPLOY / "kubernetes" / "flow-check.yaml").read_text("utf-8"))
+    assert rendered("--show-only", "templates/flow-check.yaml") == [job]
 
 
 @pytest.mark.system

@@ -32,7 +32,12 @@ class Shop:
         self.is_down = False
 
     def deploy(
-        self, function_name: str, body: Callable, task_name: str = "shop.charge", version: int = 1, **options
+        self,
+        function_name: str,
+        body: Callable,
+        task_name: str = "shop.charge",
+        allowed: tuple[str, ...] = (),
+        **options,
     ) -> None:
         """Replace the worker with one whose flow runs `body(flow, charge)`, and then sleeps for a day."""
 
@@ -43,6 +48,9 @@ class Shop:
             return amount
 
         def order(flow: Flow) -> str:
+            for name in allowed:
+                flow.allow_change(name)
+                flow.allow_change(f"start:{name}")
             result = body(flow, task)
             flow.sleep("1d")
             return str(result)
@@ -57,9 +65,7 @@ class Shop:
         self.release = self._make_release()
         charge.__name__ = function_name
         task = self.release.task(charge, task_name, retry=5, **options)
-        self.order = self.release.task(
-            async_order if asyncio.iscoroutinefunction(body) else order, "shop.order", version=version
-        )
+        self.order = self.release.task(async_order if asyncio.iscoroutinefunction(body) else order, "shop.order")
         self.release.start()
 
     def begin(self) -> None:
@@ -167,7 +173,7 @@ def test_check_fails_if_a_step_of_an_earlier_release_cannot_be_told_from_a_named
     shop.deploy("charge_card", lambda flow, charge: flow.step(charge.call(1)), "billing.take_payment")
     (checked,) = check_flows(shop.release.app)
     assert not checked.ok
-    assert "would begin charge_card, but has not reached charge" in checked.held
+    assert checked.replaced if is_open else "would begin charge_card, but has not reached charge" in checked.held
 
 
 def two_calls(method: Callable, *names: str | None) -> Callable:
@@ -201,9 +207,8 @@ def test_inserted_call_does_not_take_the_result_of_another(
     shop.begin()
     if is_from_earlier_release:
         shop.forget_naming()
-    shop.deploy(
-        "collect", two_calls(method, *((inserted, saved) if is_inserted_first else (saved, inserted))), version=2
-    )
+    names = (inserted, saved) if is_inserted_first else (saved, inserted)
+    shop.deploy("collect", two_calls(method, *names), allowed=(inserted or "collect",))
     shop.finish()
     assert sorted(shop.amounts) == [1, 10]
 
@@ -229,7 +234,7 @@ def test_step_that_a_named_call_has_reached_is_not_taken_again(shop, method):
 def test_another_kind_of_call_does_not_take_the_step(shop, new_code):
     shop.deploy("charge", lambda flow, charge: flow.step(charge.call(1)))
     shop.begin()
-    shop.deploy("charge_card", new_code, version=2)
+    shop.deploy("charge_card", new_code, allowed=("charge", "charge_card"))
     shop.finish()
     assert shop.amounts == [1, 2]
 

@@ -158,7 +158,7 @@ def test_flows_of_0_9_repeat_nothing_and_keep_their_reference(shop: Shop, tmp_pa
     assert len(references) == len(ORDERS)
 
 
-def test_held_flows_go_on_after_a_higher_version_and_a_retry(shop: Shop):
+def test_held_flows_go_on_after_an_allowance_and_a_retry(shop: Shop):
     code = upgraded_as_in_changelog()
     shop.install(code)
     shop.begin_orders(CURRENT)
@@ -172,8 +172,8 @@ def test_held_flows_go_on_after_a_higher_version_and_a_retry(shop: Shop):
     assert shop.counts() == once("reserve", "mail", "audit")
     worker.kill()
 
-    shop.install(code.replace("@app.task\ndef order", "@app.task(version=2)\ndef order"))
-    shop.deployment.worker(CURRENT, "versioned")
-    assert shop.relet("dead", "retry", "--task", "shop.order", "--yes")[0] == 0
+    shop.install(code.replace("    flow.step(score", "    flow.allow_change('score')\n    flow.step(score"))
+    shop.deployment.worker(CURRENT, "allowing")
+    assert shop.relet("dead", "retry", "--task", "shop.order", "--reason", "held", "--yes")[0] == 0
     until(lambda: shop.states() == {"succeeded"}, 60)
     assert shop.counts() == ALL_EFFECTS + once("score")

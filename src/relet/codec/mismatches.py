@@ -66,10 +66,21 @@ def find_ignored_fields(shape: Shape, text: str) -> dict[str, str]:
     The result maps the path of each key, such as `lines[3].note`, to a name that is the same for all items of a list or
     dictionary, such as `lines[*].note`. A model that sets `extra` explicitly has no such keys.
     """
-    return {path_text(path): one_line(name.removeprefix(".")) for path, name in _ignored(shape, _parse(text), [], "")}
+    return {
+        path_text(path): one_line(name.removeprefix(".")) for path, name, _ in _ignored(shape, _parse(text), [], "")
+    }
 
 
-def _ignored(hint: Shape, value: Any, path: _Steps, name: str) -> Iterator[tuple[_Steps, str]]:
+def find_dropped_fields(shape: Shape, text: str) -> dict[str, str]:
+    """Find the same keys as `find_ignored_fields`, and tell which of them may have been renamed.
+
+    The result maps a name such as `lines[*].note` to a field that the same object lacks, or to "" if it lacks none.
+    """
+    found = sorted((name, lacking) for _, name, lacking in _ignored(shape, _parse(text), [], ""))
+    return {one_line(name.removeprefix(".")): lacking for name, lacking in found}
+
+
+def _ignored(hint: Shape, value: Any, path: _Steps, name: str) -> Iterator[tuple[_Steps, str, str]]:
     if (shape := container_for(hint, value)) is None:
         return
     for place, member in members_of(value):
@@ -77,7 +88,12 @@ def _ignored(hint: Shape, value: Any, path: _Steps, name: str) -> Iterator[tuple
         if (inner := shape.members.get(place, shape.rest)) is not None:
             yield from _ignored(inner, member, [*path, place], inner_name)
         elif not shape.forbids_extras:
-            yield [*path, place], inner_name
+            present = {key for key, _ in members_of(value)}
+            yield (
+                [*path, place],
+                inner_name,
+                next((str(keys[0]) for keys in shape.fields if present.isdisjoint(keys)), ""),
+            )
 
 
 def find_unknown(shape: Shape, text: str) -> Unknown | None:

@@ -49,6 +49,8 @@ class Shape:
         """
         self.members: dict[str | int, Shape] = {}
         """The shape of each declared member, by field name or, for a tuple, by index."""
+        self.fields: list[list[str | int]] = []
+        """For a class, the keys or indexes under which each of its fields may be stored."""
         self.rest = rest
         """The shape of all elements that are not in `members`, as for `list[T]`. If it is None, they are extras."""
         self.forbids_extras = False
@@ -242,7 +244,9 @@ class _Builder:
         nested: list[tuple[JsonPath, Shape]] = []
         for index, field in enumerate(fields):
             member = self.shape(field.hint, variables)
-            for path in [(index,)] if shape.kind is list else field.paths:
+            paths = [(index,)] if shape.kind is list else field.paths
+            shape.fields.append([path[0] for path in paths])
+            for path in paths:
                 place, *below = path
                 if below:
                     nested.append((path, member))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from inspect import CO_GENERATOR
 from itertools import dropwhile, islice
 from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType, FunctionType, TracebackType
+from typing import Any
 
 MAIN_MODULES = ("__main__", "__mp_main__")
 """The names of the main module, in its own process and in a child that runs it again."""
@@ -42,6 +44,24 @@ def is_called_by_pooled_generator(*, through: str) -> bool:
         elif module_of(frame) != "contextlib":
             return in_generator and package_of(frame) in _THREAD_POOL_PACKAGES
     return False
+
+
+@contextmanager
+def before_lines(lines: Collection[tuple[str, int]], callback: Callable[[], object]) -> Generator[None]:
+    """Call `callback` whenever this thread is about to run one of these lines, each given with its file. It may raise."""
+    files = {file for file, _ in lines}
+
+    def trace(frame: FrameType, event: str, _argument: object) -> Any:
+        if event == "line" and (frame.f_code.co_filename, frame.f_lineno) in lines:
+            callback()
+        return trace if frame.f_code.co_filename in files else None
+
+    outer = sys.gettrace()
+    sys.settrace(trace if lines else outer)
+    try:
+        yield
+    finally:
+        sys.settrace(outer)
 
 
 def with_calling_frames(error: Exception, is_outermost: Callable[[FrameType], bool]) -> Exception:

@@ -44,6 +44,10 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
         insights = call.store.insights
         dead_advice = _advice_after_interruption(insights, row) or _advice_on_obstacles(insights, row)
         situation = replace(situation, dead_advice=dead_advice)
+        if situation.dead_reason == DeadReason.HELD and not dead_advice and (letter := insights.dead_letter(row.id)):
+            remedy = one_line(f"{letter.hold_cause} {letter.remedy}" if letter.hold_cause else letter.error)
+            advice_for_hold = f"{remedy} Only after that change: relet dead retry {id_text(row.id)}"
+            situation = replace(situation, error="", attempt=0, dead_advice=advice_for_hold)
     sentences = _explain_job(call.store.insights, situation)
     return WhyJob(UUID(bytes=row.id), row.state, sentences)
 

@@ -25,7 +25,7 @@ class DeadJob(Record, frozen=True):
     """Why the job failed permanently.
 
     The reasons are "attempts" (none were left), "permanent" (the error is not retried), "rejected", "poison" (the job
-    kept crashing workers), "deadline" and "interrupted" (it was cut short, and has `at_most_once`).
+    kept crashing workers), "deadline", "held" (for a flow) and "interrupted" (it was cut short, and has `at_most_once`).
     """
     error: RedactedText
     stack: RedactedText
@@ -40,6 +40,10 @@ class DeadJob(Record, frozen=True):
     resolved_at: datetime | None
     resolved_by: RedactedText | None
     notes: RedactedText | None
+    hold_cause: RedactedText | None = None
+    """If the job is a held flow, why Relet has stopped it."""
+    remedy: RedactedText | None = None
+    """If the job is a held flow, what to change before you retry it."""
 
     @classmethod
     def of(cls, row: DeadRow) -> DeadJob:

@@ -36,8 +36,11 @@ class AskStatus(_Named, tag="status", frozen=True):
 class Reload(_Named, tag="reload", frozen=True):
     """A request to read the configuration again and replace the processes, one program instance at a time.
 
-    The reload is aborted at the first new process that does not become ready.
+    The reload is aborted at the first new process that does not become ready, as after a failed check of the flows.
     """
+
+    skips_flow_check: bool = False
+    """Whether the check of unfinished flows only reports, as it does at a start."""
 
 
 class Restart(_Named, tag="restart", frozen=True):

@@ -42,7 +42,7 @@ from relet.supervise.slot import (
     StopCommand,
 )
 from relet.supervise.systemd import SupervisorState
-from relet.work.supervised.protocol import Died, Phase, Weigh, reports
+from relet.work.supervised.protocol import FLOW_CHECK_VARIABLE, Died, FlowCheckMode, Phase, Weigh, reports
 from relet.work.system.host import host_name
 from relet.work.system.server_socket import listen
 
@@ -87,6 +87,8 @@ class Fleet:
         self.children: dict[int, SlotProcess] = {}
         self.sizes: dict[int, UsageSample] = {}
         self.rolling: RollingReload | None = None
+        self.flow_checks: dict[str, FlowCheckMode] = {}
+        """The programs whose next process checks the unfinished flows."""
         self._leaving: list[Slot] = []
         """The program instances that were removed but still have running processes."""
         self.unfinished = False
@@ -289,6 +291,10 @@ class Fleet:
         if program.command[0] == sys.executable:
             program = replace(program, command=(python, *program.command[1:]))
         variables = _environment(slot, number, python)
+        if mode := self.flow_checks.pop(program.name, None):
+            variables[FLOW_CHECK_VARIABLE] = (
+                mode if slot.current and slot.current.number != number else FlowCheckMode.REPORT
+            )
         try:
             child = SlotProcess(program, variables, self.record.workers_file(number), self._listening_socket(program))
         except (OSError, ValueError, StoreUnavailable) as error:

@@ -21,6 +21,7 @@ from relet.supervise.fleet import Fleet
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.release_follower import ReleaseFollower
 from relet.supervise.slot import INITIAL_REPORT, ProcessState, Slot, SlotState
+from relet.work.supervised.protocol import FlowCheckMode
 
 NEVER = FAR_FUTURE
 
@@ -48,11 +49,13 @@ class RequestHandler:
         """The wall-clock time of the next reload for each program that has a `cron_restart`."""
         self._waiting: list[tuple[Callable[[], bool], Callable[[], Answer], Reply]] = []
         self._shutdown_replies: list[Reply] = []
-        self._queued_reloads: dict[tuple[str, ...], list[Reply]] = {}
+        self._queued_reloads: dict[Reload, list[Reply]] = {}
         """Reload requests that arrived during another reload.
 
         They run afterwards, because the reload in progress may have read the configuration before the latest changes.
         """
+        self._folders: list[Path] = []
+        """The working directories in which programs have run, the present one last. Each release has its own."""
         self._scalers: dict[str, Scaler] = {}
         self.ending = False
         """True once the supervisor is shutting down, after which nothing may be started."""
@@ -60,8 +63,15 @@ class RequestHandler:
     def begin(self) -> None:
         """Read the configuration and start all programs. Raises SettingsError."""
         self._programs = {program.name: program for program in self._read_programs()}
+        self._folders = _working_directory()
+        self._check_flows(self._programs.values(), FlowCheckMode.REPORT)
         for program in self._programs.values():
             self._fleet.add(program)
+
+    def _check_flows(self, programs: Iterable[Program], mode: FlowCheckMode) -> None:
+        """Let the next process of each worker program check the unfinished flows. One report is enough."""
+        workers = [program.name for program in programs if program.kind is ProgramKind.WORKER]
+        self._fleet.flow_checks |= dict.fromkeys(workers if mode is FlowCheckMode.STOP else workers[:1], mode)
 
     def perform(self, request: Request, reply: Reply) -> None:
         """Carry out a control request, and call `reply` with the answer, either now or from a later `tick`."""
@@ -70,7 +80,7 @@ class RequestHandler:
         if self.ending and not isinstance(request, AskStatus | End):
             reply(Answer(False, "This supervisor is shutting down. Nothing was changed."))
         elif isinstance(request, Reload):
-            self._reload(names, reply)
+            self._reload(request, reply)
         elif unknown := _unknown_name_error(names, self._fleet.named(leaving=leaving)):
             reply(Answer(False, unknown))
         elif isinstance(request, End):
@@ -89,7 +99,10 @@ class RequestHandler:
                 self._fleet.scale(slots[0].program, instances, going)
             case Delete():
                 self._fleet.delete(slots)
-            case Restart() | Start() | Stop():
+            case Restart():
+                self._check_flows((slot.program for slot in slots), FlowCheckMode.REPORT)
+                self._fleet.each(Slot.restart, slots)
+            case Start() | Stop():
                 self._fleet.each(_SLOT_METHODS[type(request)], slots)
             case _:
                 pass
@@ -118,8 +131,8 @@ class RequestHandler:
         This is called in each iteration of the supervisor's loop, at least every few seconds.
         """
         if self._queued_reloads and self._fleet.rolling is None:
-            names, replies = self._queued_reloads.popitem()
-            self.perform(Reload(names), _reply_to_all(replies))
+            request, replies = self._queued_reloads.popitem()
+            self.perform(request, _reply_to_all(replies))
         waiting, self._waiting = self._waiting, []
         for pending in waiting:
             self._reply_when(*pending)
@@ -167,11 +180,12 @@ class RequestHandler:
             self._fleet.scale(workers[0], max(1, len(own) + change))
 
     # ── reload ────────────────────────────────────────────────────────────────────────────────────────────────────────
-    def _reload(self, names: tuple[str, ...], reply: Reply) -> None:
+    def _reload(self, request: Reload, reply: Reply) -> None:
         """Read the configuration again and start a rolling reload. If the configuration is invalid, nothing changes."""
         if self._fleet.rolling is not None:
-            self._queued_reloads.setdefault(names, []).append(reply)
+            self._queued_reloads.setdefault(request, []).append(reply)
             return
+        names = request.names
         try:
             found, warning = self._read_for_reload()
         except ReletError as error:
@@ -190,8 +204,18 @@ class RequestHandler:
         self._cron_due_at.clear()
         running = self._update_programs(old, programs)
         slots = [slot for slot in self._fleet.named(names) if slot.name in running]
+        folder = _working_directory()
+        is_rollback = folder != self._folders[-1:] and any(each in self._folders for each in folder)
+        mode = FlowCheckMode.REPORT if request.skips_flow_check or is_rollback else FlowCheckMode.STOP
+        self._check_flows((slot.program for slot in slots), mode)
+        slots.sort(
+            key=lambda slot: slot.program.kind is not ProgramKind.WORKER
+        )  # A failed check must find nothing replaced.
 
         def finish(error: str) -> None:
+            self._fleet.flow_checks.clear()
+            if not error:
+                self._folders += folder
             is_stopping = not any(slot.wanted for slot in self._fleet.slots.values())
             if error and not is_stopping and self._return_to_old_release():
                 self._programs = old  # A process that crashes must not restart in the release that has failed.
@@ -226,6 +250,13 @@ class RequestHandler:
         return running & set(self._fleet.slots)
 
 
+def _working_directory() -> list[Path]:
+    """Return the working directory in a list, which is empty if it has been deleted."""
+    with suppress(OSError):
+        return [Path.cwd()]
+    return []
+
+
 def _configured_count(program: Program) -> tuple[int, int]:
     """Return the program's configured (minimum, maximum) number of instances.
 
@@ -256,7 +287,7 @@ def _unknown_name_error(names: Iterable[str], slots: Iterable[Slot], programs: I
     return f"There is no program or slot {name!r}.\nNothing was changed.\n{advice}"
 
 
-_SLOT_METHODS = {Restart: Slot.restart, Start: Slot.start, Stop: Slot.stop}
+_SLOT_METHODS = {Start: Slot.start, Stop: Slot.stop}
 
 
 def _aborted_reload_answer(error: str) -> Answer:

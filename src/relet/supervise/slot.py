@@ -356,6 +356,8 @@ class Slot:
 
 
 def _exit_reason(process: ProcessState, status: int) -> str:
+    if process.report.is_checking_flows and not process.reason:
+        return "the new code has not passed the check of unfinished flows (--skip-flow-check deploys it anyway)"
     return process.reason or f"it exited with status {status}"
 
 
@@ -569,6 +571,8 @@ class ProcessState(msgspec.Struct):
         """Record a status report from the process."""
         self.report = report
         self.reported_at = now
+        if report.is_checking_flows and not self.is_ending:  # The check takes as long as there are flows.
+            self.due_at = now + self.program.listen_timeout_us
         if not STALL_AILMENTS & {*report.ailments}:
             self.stalled_since = None
         elif self.stalled_since is None:

@@ -71,8 +71,3 @@ postgres_in_ci = pytest.mark.parametrize(
     "bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True
 )
 """Mark the PostgreSQL variant as slow, for tests that need many transactions."""
-
-
-def change_source(bed: Bed) -> None:
-    """Make the saved steps look like those of other code, for a test that imitates a deploy with a variable."""
-    bed.rows("update relet.step set source_digest = 1")

@@ -167,7 +167,7 @@ def test_added_call_whose_arguments_keep_changing_is_not_repeated(app: App, t: H
     t.run_until_idle()
     tokens += "abcdef"
     t.play("1d")
-    assert ("FlowHeld" in error_of(job), done) == (True, [])
+    assert ("FlowHeld" in error_of(job), done) == (True, ["f"])
 
 
 @one_engine

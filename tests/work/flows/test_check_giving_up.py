@@ -218,6 +218,7 @@ def test_giving_up_at_the_end_passes_although_a_finished_step_was_removed(app: A
 
     @app.task
     def order(flow: Flow) -> None:
+        flow.allow_change("old")
         for name in steps:
             flow.step(list, name=name)
         shop.pay(flow)

@@ -7,19 +7,21 @@ from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App, AsyncFlow, Flow, Job, Reject
+from relet.records.flows import FlowCheck
 from relet.testing import Harness
-from relet.work.flows.check import FlowCheckResult, check
+from relet.work.flows.check import check
 from tests.store.beds import Bed
-from tests.work.flows.conftest import change_source, one_engine
+from tests.work.flows.conftest import one_engine
 from tests.work.flows.shop import Shop
 
 CHANGES: dict[str, tuple[str, dict[str, Any], bool]] = {
     "ab.c": ("abc", {"waits": ("sleep",)}, True),
     "ba.c": ("abc", {"waits": ("sleep",)}, True),
-    "b.cx": ("abcx", {"waits": ("sleep",), "unasked": ("a",)}, True),
-    "abx.c": ("abxc", {"goes_on": ("x",), "unasked": ("sleep",), "stranded": ("sleep",)}, False),
+    "b.cx": ("abcx", {"waits": ("sleep",), "unused": ("a",)}, False),
+    "abx.c": ("abxc", {"next_steps": ("x",), "unused": ("sleep",), "stranded": ("sleep",)}, False),
     "axb.c": ("abxc", {"added": ("x",), "waits": ("sleep",)}, True),
 }
 
@@ -37,9 +39,8 @@ def test_unfinished_flow_tolerates_added_removed_and_reordered_steps(app: App, t
     job, (expected, found, ok) = letters.enqueue(), CHANGES[new]
     t.run_until_idle()
     code.append(new)
-    change_source(bed)
     before, (checked,) = bed.rows("select * from relet.step"), check(app)
-    assert (checked, checked.ok) == (FlowCheckResult(job.id.bytes, "letters", **found), ok)
+    assert replace(checked, changes=()) == FlowCheck(job.id, "letters", ok, **found)
     assert (done, bed.rows("select * from relet.step")) == (["a", "b"], before)
     t.play("1d")
     assert ("".join(done), list(check(app))) == (expected, [])
@@ -84,7 +85,7 @@ def test_pre_deploy_check_reports_removed_tasks_that_an_unfinished_flow_still_ne
     t.run_until_idle()
     for gone in ("refund", "order"):
         del app.tasks[gone]
-        assert [one.unknown for one in check(app)] == [(gone,)]
+        assert [one.unknown_tasks for one in check(app)] == [(gone,)]
 
 
 @pytest.mark.slow
@@ -150,24 +151,20 @@ def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
 
 @one_engine
 @pytest.mark.parametrize(("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]")))
-def test_pre_deploy_check_warns_if_new_code_replaces_an_unfinished_flow_step(
-    app: App, t: Harness, bed: Bed, old: str, new: str
-):
+def test_pre_deploy_check_warns_if_new_code_replaces_an_unfinished_flow_step(app: App, t: Harness, old: str, new: str):
     changing_flow(app, code := [old])
     t.run_until_idle()
     assert next(check(app)).ok
     code.append(new)
-    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.stranded) == (False, (f"{old} (replaced by {new})",))
 
 
 @pytest.mark.parametrize("removed", ["approved", "sleep"])
-def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: App, t: Harness, bed: Bed, removed: str):
+def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: App, t: Harness, removed: str):
     job = changing_flow(app, code := [removed])
     t.run_until_idle()
     code.append("nothing")
-    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.stranded[0].split()[0]) == (False, removed)
     app.jobs.snooze(job.id, "now")
@@ -177,26 +174,21 @@ def test_deploy_check_detects_that_the_current_step_of_a_flow_was_removed(app: A
 
 @one_engine
 @pytest.mark.parametrize("new", ["echo[a]", "nothing"])
-def test_check_says_that_a_flow_would_be_held_without_its_running_child(app: App, t: Harness, bed: Bed, new: str):
+def test_check_says_that_a_flow_would_be_held_without_its_running_child(app: App, t: Harness, new: str):
     changing_flow(app, code := ["echo"])
     t.run_until_idle()
     code.append(new)
-    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, "has not reached echo," in checked.held) == (False, True)
 
 
 @one_engine
-@pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]"), ("approved", "accepted")))
-def test_pre_deploy_check_warns_if_a_flow_would_repeat_a_finished_wait(
-    app: App, t: Harness, bed: Bed, old: str, new: str
-):
+@pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]")))
+def test_pre_deploy_check_warns_if_a_flow_would_repeat_a_finished_sleep(app: App, t: Harness, old: str, new: str):
     """The same applies to a saved reading of the clock."""
     changing_flow(app, code := [old])
-    app.emit(old)
     t.play("2d")
     code.append(new)
-    change_source(bed)
     (checked,) = check(app)
     assert (checked.ok, checked.replaced) == (False, (f"{old} (replaced by {new})",))
     code.append("nothing")

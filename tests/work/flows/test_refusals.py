@@ -98,7 +98,7 @@ def test_mistake_in_the_source_holds_a_new_flow_and_fails_its_test(app: App):
 
     with relet_test(app) as t:
         job = order.enqueue()
-        with pytest.raises(FlowHeld, match=r"held before its first step.*uuid\.uuid4"):
+        with pytest.raises(FlowHeld, match=r"before this flow's first step.*uuid\.uuid4"):
             t.run_until_idle()
         assert (job.state, done) == ("dead", [])
 

@@ -7,16 +7,15 @@ import pytest
 
 from relet import App, AsyncFlow, Cancel, Flow, Reject
 from relet.testing import Harness
-from tests.store.beds import Bed
 from tests.support.flow_check import check_flows
-from tests.work.flows.conftest import change_source, one_engine
+from tests.work.flows.conftest import one_engine
 
 
 class Shop:
     """Tasks that note their calls, and a flow whose code a test can replace."""
 
-    def __init__(self, app: App, t: Harness, bed: Bed) -> None:
-        self.app, self.t, self.bed = app, t, bed
+    def __init__(self, app: App, t: Harness) -> None:
+        self.app, self.t = app, t
         self.done: list[str] = []
         self.charge, self.pay = self._task("charge", str), self._task("pay", str)
         self.mail, self.invoice, self.ship = (self._task(name, None) for name in ("mail", "invoice", "ship"))
@@ -35,7 +34,6 @@ class Shop:
             return code(flow)
 
         self.app.tasks.pop("order", None)
-        change_source(self.bed)
         return self.app.task(name="order", version=version)(order)
 
     def begin(self, code):
@@ -51,8 +49,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop(app: App, t: Harness, bed: Bed) -> Shop:
-    return Shop(app, t, bed)
+def shop(app: App, t: Harness) -> Shop:
+    return Shop(app, t)
 
 
 def test_changed_condition_holds_the_flow_until_the_data_is_back(app: App, t: Harness, shop: Shop):
@@ -66,7 +64,7 @@ def test_changed_condition_holds_the_flow_until_the_data_is_back(app: App, t: Ha
     job = shop.begin(order)
     is_business.append(True)
     assert "would begin invoice, but has not reached charge" in next(iter(check_flows(app))).held
-    assert "Its source is unchanged" in shop.hold_of(job)
+    assert "the flow reads something outside a step" in shop.hold_of(job)
     is_business.clear()
     app.dead.retry(job.id)
     t.run_until_idle()
@@ -201,10 +199,12 @@ def test_added_step_that_fails_undoes_nothing(app: App, shop: Shop):
     assert shop.done == ["charge"]
 
 
-def test_higher_version_excuses_one_resume(app: App, t: Harness, shop: Shop):
+def test_allowance_lets_in_one_step_whereas_a_higher_version_excuses_nothing(app: App, t: Harness, shop: Shop):
     flags = []
 
     def order(flow):
+        if "allowed" in flags:
+            flow.allow_change("pay")
         if "pay" in flags:
             flow.step(shop.pay.call("deposit"))
         flow.step((shop.invoice if "invoice" in flags else shop.charge).call())
@@ -213,9 +213,9 @@ def test_higher_version_excuses_one_resume(app: App, t: Harness, shop: Shop):
 
     job = shop.begin(order)
     flags.append("pay")
-    shop.deploy(order)
-    assert "a higher version alone lets the flow go on" in shop.hold_of(job)
     shop.deploy(order, version=2)
+    assert "would begin pay" in shop.hold_of(job)
+    flags.append("allowed")
     app.dead.retry(job.id)
     t.run_until_idle()
     assert (job.state, shop.done) == ("scheduled", ["charge", "pay deposit"])
@@ -227,12 +227,14 @@ def test_higher_version_excuses_one_resume(app: App, t: Harness, shop: Shop):
 
 @one_engine
 @pytest.mark.parametrize("change", ["name", "direct call", "removed task"])
-def test_higher_version_does_not_excuse_the_same_call(app: App, shop: Shop, change: str):
+def test_allowance_does_not_excuse_the_same_call(app: App, shop: Shop, change: str):
     def before(flow):
         _ = shop.charge("7") if change == "direct call" else flow.step(shop.charge.call("7"))
         flow.sleep("1h")
 
     def after(flow):
+        for name in ("charge", "call:charge", "other"):
+            flow.allow_change(name)
         flow.step((shop.pay if change == "removed task" else shop.charge).call("7"), name="other")
         flow.sleep("1h")
 
@@ -240,7 +242,7 @@ def test_higher_version_does_not_excuse_the_same_call(app: App, shop: Shop, chan
     if change == "removed task":
         del app.tasks["charge"]
     shop.deploy(after, version=2)
-    assert "higher version alone" not in shop.hold_of(job)
+    assert "allow_change" not in shop.hold_of(job)
     assert shop.done == ["charge 7"]
 
 
@@ -280,20 +282,20 @@ def test_loop_over_a_shrinking_list_skips_no_item(shop: Shop, how: str):
 
 
 @one_engine
-@pytest.mark.parametrize("key", ["first", 7, "turn", "deploy"])
+@pytest.mark.parametrize("key", ["first", 7, "turn", "allowed"])
 def test_step_may_get_other_arguments_unless_its_position_could_have_shifted(app: App, t: Harness, shop: Shop, key):
     tokens = iter("abcdef")
 
     def order(flow):
-        scope = next(flow.each("message"))[0] if key == "turn" else flow.under(0 if key == "deploy" else key)
+        scope = next(flow.each("message"))[0] if key == "turn" else flow.under(0 if key == "allowed" else key)
+        if key == "allowed":
+            flow.allow_change("pay")
         scope.step(shop.pay.call(next(tokens)))
         flow.sleep("1h")
 
     job = shop.begin(order)
     app.emit("message")
     t.run_until_idle()
-    if key == "deploy":
-        shop.deploy(order)
     t.play("1d")
     assert (job.state, len(shop.done)) == ("succeeded", 1)
 

@@ -35,6 +35,7 @@ from django.db import models, transaction
 from django.shortcuts import get_object_or_404
 from django.utils import timezone
 from relet import App, AsyncFlow, Cancel, Flow, JobFailed, StepFailed
+from relet.contrib.django.framework import base
 
 app = App("sqlite:///:memory:")
 log = logging.getLogger(__name__)
@@ -42,6 +43,8 @@ http = httpx.Client(transport=httpx.MockTransport(print))
 Session = sqlalchemy.orm.sessionmaker()
 
 class Declined(Exception): ...
+
+notify = object.__new__(base.Task)
 
 class Order(models.Model):
     data = models.JSONField()
@@ -96,6 +99,37 @@ def assert_findings_match_marks(load: Load, examples: dict[str, str]) -> None:
 
 
 WRONG = {
+    "effect_on_a_helpers_way_out": """
+        def is_approved():
+            if flow.wait_for("approved", timeout="1d"):
+                return True
+            send_mail("Expired")  # finds last_effect
+            return False
+        if not is_approved():
+            return
+        flow.step(charge.call())
+    """,
+    "effects_that_nothing_follows": """
+        if not flow.wait_for("paid", timeout="1d"):
+            send_mail("Sorry")  # finds last_effect
+            return
+        try:
+            flow.step(ship.call())
+        except StepFailed:
+            Order.objects.filter(id=n).update(data={})  # finds last_effect
+            raise
+        finally:
+            if n:
+                cache.delete("lock")
+        charge(n)
+        flow.start(charge.call())
+    """,
+    "django_tasks": """
+        flow.step(notify.call(n))  # finds django_call
+        notify.using(priority=1).call(n)  # finds django_call
+        flow.step(functools.partial(notify.call, n), name="notify")
+        notify.call(n)  # finds last_effect
+    """,
     "effects": """
         charge.run_now(n)  # finds effect
         charge.options(idempotency_key=uuid.uuid4()).enqueue(n)  # finds changing_value
@@ -300,21 +334,6 @@ RIGHT = {
         flow.step(functools.partial(send_mail, "Hello"))
         flow.sleep("1d")
     """,
-    "effects_that_nothing_follows": """
-        if not flow.wait_for("paid", timeout="1d"):
-            send_mail("Sorry")
-            return
-        try:
-            flow.step(ship.call())
-        except StepFailed:
-            Order.objects.filter(id=n).update(data={})
-            raise
-        finally:
-            if n:
-                cache.delete("lock")
-        charge(n)
-        flow.start(charge.call())
-    """,
     "effects_with_keys": """
         options = charge.options(idempotency_key=f"pay:{n}")
         options.enqueue()
@@ -334,16 +353,6 @@ RIGHT = {
         http.get("/rates").headers.update({})
         http.request("GET", "/rates")
         flow.wait_for(f"paid:{row.id}")
-    """,
-    "effect_on_a_helpers_way_out": """
-        def is_approved():
-            if flow.wait_for("approved", timeout="1d"):
-                return True
-            send_mail("Expired")
-            return False
-        if not is_approved():
-            return
-        flow.step(charge.call())
     """,
     "call_that_a_branch_chooses": """
         def call_for(kind):

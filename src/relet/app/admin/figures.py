@@ -152,7 +152,7 @@ class Figures(AdminNamespace):
             return [FigureInfo.of(point.figure, queue, task, point.at) for point in points]
 
     def depths(self, *, since: datetime | Duration = "1h", queue: str = "") -> list[DepthInfo]:
-        """Return how many jobs each queue held, minute by minute, oldest first. Relet keeps this history for a day."""
+        """Return how many jobs each queue had, minute by minute, oldest first. Relet keeps this history for a day."""
         with self._app._shared_store.use("read") as store:
             return [DepthInfo.of(row) for row in store.insights.depths(to_timestamp(store, since, "since") or 0, queue)]
 

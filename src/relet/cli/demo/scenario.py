@@ -127,7 +127,7 @@ class Proof:
             f"{self.effects_repeated} effects repeated by a kill or a pause, recognized by their idempotency key",
             f"{self.processes_killed} processes killed · {self.processes_paused} paused past the lease",
             f"{self.late_writes_refused} late writes refused",
-            f"{rerun} from `kill -9` to the next run of one of the jobs that the killed worker held",
+            f"{rerun} from `kill -9` to the next run of one of the jobs that the killed worker had",
             f"{self.results_compared:,} results compared with a direct computation, {self.results_different} different",
             *(f"FAILED: {fault}" for fault in self.faults),
             self._verdict(),

@@ -80,7 +80,7 @@ class AutoReloader:
         for changed in watch_changes(self._folder, self._stop, self._clock, ENV_FILES):
             self._emit("up.changed", file=changed)
             done: Future[Answer] = Future()
-            self._post(Reload(), done.set_result)
+            self._post(Reload(skips_flow_check=True), done.set_result)
             done.result()  # Wait for the reload. The next scan picks up files that change meanwhile.
 
 

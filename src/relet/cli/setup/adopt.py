@@ -36,7 +36,9 @@ def run(host: CommandHost, args: Namespace, out: Output) -> None:
         is_changed = out.confirm(args, "end", "the holds of the last restore, so that its flows may be undone", 1)
         if is_changed:
             released = store.end_restore_holds(current_user())
-            out.info(f"flows time out as usual again, including {plural(released, 'held wait')}")
+            out.info(
+                f"flows time out as usual again, including {plural(released, 'wait')} that a restore had kept open"
+            )
     elif args.dry_run:
         is_changed = out.confirm(args, "adopt", f"the store {host.settings.whole_url}", 1)
     else:

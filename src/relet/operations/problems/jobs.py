@@ -34,6 +34,7 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
     A flow is stuck in these cases:
 
     - The job that undoes its steps has failed.
+    - It is held.
     - It has failed permanently, and its undo has not been started.
     - Its wait has run out, but stays open because the event came before the flow was enqueued, or may be lost.
     - It has waited for an event for over a week, without a timeout.
@@ -43,7 +44,12 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
         what = f"the undo of {_count(group, 'flow')} of {group.name} has failed, so some steps are still in effect"
         what += _undone_flow(snapshot, group)
         yield _stuck(Kind.UNDO_FAILED, "critical", group, what, "relet dead show {id}")
-    for group in stuck[StuckReason.HELD_FLOW]:
+    held = {group.name: group for group in stuck[StuckReason.HELD_FOR_CODE]}
+    for group in held.values():
+        what = f"{_count(group, 'flow')} of {group.name} held, before repeating, skipping or losing work"
+        problem = _stuck(Kind.FLOW_HELD, "warning", group, what, "see what to change in the code: relet why {id}")
+        yield replace(problem, alerted_with=snapshot.failures.key_of_job(group.oldest_id))
+    for group in (group for group in stuck[StuckReason.HELD_FLOW] if group.name not in held):
         what = f"{_count(group, 'dead flow')} neither finished nor undone ({group.name})"
         advice = "undo it, or fix the error and continue it: relet dead retry {id}"
         if snapshot.store.insights.interrupted_jobs([group.oldest_id]):
@@ -63,6 +69,23 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
             f"no event has come for {_count(group, 'flow')} of {group.name} in over a week of waiting without a timeout"
         )
         yield _stuck(Kind.FLOW_WAITING, "info", group, what, "relet why {id}")
+
+
+def changed_steps(snapshot: Snapshot) -> Problems:
+    """Report each step that has finished with other arguments than the code has now. That is often harmless."""
+    for step in snapshot.facts.changed_steps:
+        page = f"/jobs/{step.job_id}"
+        yield Problem(
+            Kind.FLOW_CHANGED,
+            step.subject,
+            "warning",
+            step.what,
+            step.advice,
+            step.seen_at,
+            page,
+            quiet=True,
+            advisory=True,
+        )
 
 
 def _undone_flow(snapshot: Snapshot, group: StuckJobs) -> str:

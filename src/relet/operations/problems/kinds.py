@@ -38,6 +38,7 @@ class Kind(StrEnum):
     NEWER_CODE_NEEDED = auto()
     LINES_BLOCKED = auto()
     FLOW_HELD = auto()
+    FLOW_CHANGED = auto()
     DEPENDENCY_DEAD = auto()
     JOBS_FAILING = auto()
     JOBS_BLOCKED = auto()

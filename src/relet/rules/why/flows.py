@@ -124,12 +124,12 @@ def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[Step
         return
     match state:
         case State.WAITING:
-            yield f"Not undone: {steps}. A retry continues the flow. To undo it instead: relet dead undo {job_id}"
+            yield f"Not undone: {steps}. To give the flow up and undo it instead: relet dead undo {job_id}"
         case State.SUCCEEDED:
             yield f"It was undone: {steps}. See the steps: relet flows watch {job_id}"
         case State.DEAD | State.CANCELLED:
             yield f"Its undo job is {state}, so some steps were not undone. See why: relet why {id_text(undo_id)}"
         case State.SCHEDULED:
-            yield f"It is being undone, but its undo job is held or waits. See until when: relet why {id_text(undo_id)}"
+            yield f"It is being undone, but its undo job is paused or waits. See until when: relet why {id_text(undo_id)}"
         case _:
             yield f"It is being undone. Follow it: relet flows watch {job_id}"

@@ -61,3 +61,7 @@ create or replace function relet.staying(low uuid, high uuid, since bigint) retu
       and exists (select 1 from relet.finished f where f.job_id = n.job_id and f.finished_at < since)
       and exists (select 1 from relet.job j where j.id = n.job_id and j.options like '%"handlers":{%'))
 $$;
+
+-- Why a flow is held, and what to change.
+alter table relet.dead add column hold_cause text;
+alter table relet.dead add column remedy text;

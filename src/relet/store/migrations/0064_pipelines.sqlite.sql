@@ -17,3 +17,7 @@ create table relet.handler (
 ) without rowid, strict;
 create index relet.handler_ended on relet.handler (ended_id);
 create index relet.handler_key on relet.handler (task, key);
+
+-- Why a flow is held, and what to change.
+alter table relet.dead add column hold_cause text;
+alter table relet.dead add column remedy text;

@@ -109,7 +109,7 @@ def _simplified(culprit: Settle) -> Settle:
     """
     error = beginning(culprit.error, 500).encode("ascii", "replace").decode()
     error = error or "the store refused the result of this run"
-    simplified = msgspec.structs.replace(culprit, result=None, error=error, stack="")
+    simplified = msgspec.structs.replace(culprit, result=None, error=error, stack="", hold=None)
     if culprit.to is not State.SUCCEEDED:
         return simplified
     counters = culprit.counters._replace(attempt=culprit.counters.attempt + 1)

@@ -13,6 +13,17 @@ VARIABLE = "RELET_TETHER"
 """The environment variable that holds the number of the inherited socket descriptor."""
 
 
+FLOW_CHECK_VARIABLE = "RELET_UP_FLOW_CHECK"
+"""The environment variable that tells a worker to check the unfinished flows. Its value is a `FlowCheckMode`."""
+
+
+class FlowCheckMode(StrEnum):
+    STOP = "stop"
+    """Check before the start, and exit with status 6 if the old workers should keep running."""
+    REPORT = "report"
+    """Start at once, and log the problems."""
+
+
 class Phase(StrEnum):
     """The lifecycle phase of a supervised process."""
 
@@ -56,6 +67,8 @@ class Report(msgspec.Struct, tag="report", frozen=True):
     """
     grace_us: int = 0
     """How long the worker waits for its jobs at shutdown. Its code may set more than the supervisor can see."""
+    is_checking_flows: bool = False
+    """Whether the worker's start waits for the check of unfinished flows, or has been stopped by it."""
 
 
 class Drain(msgspec.Struct, tag="drain", frozen=True):

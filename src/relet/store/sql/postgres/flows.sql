@@ -12,28 +12,28 @@ where r.session_id = w.session_id and r.epoch = w.epoch;
 -- name: step_write
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
                         undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state,
-                        digest, source_digest, version, off_path, early_event, breaker, holder_id)
+                        digest, source_digest, off_path, early_event, breaker, holder_id)
 select w.job_id, w.round, w.name, w.key, w.seq, w.kind, w.state, w.started_at, nullif(w.ended_at, 0), nullif(w.due_at, 0),
        w.tries, w.doubt, w.task, w.args, w.undo, nullif(w.child_id, w.job_id), nullif(w.batch_id, w.job_id), w.value,
        w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming,
-       w.retry_state, nullif(w.digest, 0), nullif(w.source_digest, 0), nullif(w.code_version, 0),
+       w.retry_state, nullif(w.digest, 0), nullif(w.source_digest, 0),
        nullif(w.off_path, 0), nullif(w.early_event, 0), w.breaker, nullif(w.holder_id, w.job_id)
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :kind_texts, :state_texts,
             :started_at_integers, :ended_at_integers, :due_at_integers, :tries_integers, :doubt_integers, :task_texts,
             :args_texts, :undo_texts, :child_ids, :batch_ids, :value_texts, :error_kind_texts, :error_texts, :stack_texts,
             :pending_integers, :result_no_integers, :defect_integers, :naming_integers, :retry_state_texts,
-            :digest_integers, :source_digest_integers, :code_version_integers, :off_path_integers, :early_event_integers,
+            :digest_integers, :source_digest_integers, :off_path_integers, :early_event_integers,
             :breaker_texts, :holder_ids)
     as w(job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args, undo, child_id,
          batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state, digest, source_digest,
-         code_version, off_path, early_event, breaker, holder_id)
+         off_path, early_event, breaker, holder_id)
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
     child_id = excluded.child_id, batch_id = excluded.batch_id, value = excluded.value, error_kind = excluded.error_kind,
     error = excluded.error, stack = excluded.stack, pending = excluded.pending, result_no = excluded.result_no,
     defect = excluded.defect, retry_state = excluded.retry_state, breaker = excluded.breaker, holder_id = excluded.holder_id,
-    early_event = coalesce(excluded.early_event, relet.step.early_event)
+    digest = excluded.digest, early_event = coalesce(excluded.early_event, relet.step.early_event)
 where relet.step.state = 'open';
 
 -- name: step_done
@@ -46,7 +46,7 @@ from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :
     as w(job_id, round, name, key, seq, started_at, task, value, result_no, naming, digest, source_digest)
 on conflict (job_id, round, name, key) do update
 set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
-    result_no = excluded.result_no, defect = null
+    result_no = excluded.result_no, defect = null, digest = excluded.digest
 where relet.step.state = 'open';
 
 -- name: is_child_job
@@ -99,7 +99,7 @@ done as (
     from asked a where a.stands
     on conflict (job_id, round, name, key) do update
     set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
-        result_no = excluded.result_no, defect = null
+        result_no = excluded.result_no, defect = null, digest = excluded.digest
     where relet.step.state = 'open')
 select me.now, null::uuid, null::int8, null::boolean, null::text from me
 union all

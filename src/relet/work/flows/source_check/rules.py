@@ -12,6 +12,7 @@ _QUERY = r"(objects|all\(\)|filter\(\)|exclude\(\)|using\(\))"
 _CACHE = r"(django\.utils\.connection\.ConnectionProxy|redis\.[\w.]+)\(\)"
 _OUTSIDE = "runs outside a step, so"
 _REPEATS = "it is repeated each time the flow resumes"
+_ONCE_MORE = "which unfinished flows will run once more."
 _CHANGES = "gives another value when the flow resumes, and"
 
 
@@ -27,7 +28,7 @@ class Rule(Enum):
         r"task(\.options\(\))*|(task(\.(options|call)\(\))*|app)\.(a?enqueue\w*|delay|apply_async)|app\.a?emit",
     )
     EFFECT = (
-        f"{_OUTSIDE} {_REPEATS}. Move it into a step, which unfinished flows will run once more.",
+        f"{_OUTSIDE} {_REPEATS}. Move it into a step, {_ONCE_MORE}",
         r"task(\.options\(\))*\.run_now",
         rf"{_MODEL}\b.*\.a?(save|delete|create|bulk_create|bulk_update|update_or_create)",
         rf"{_MODEL}\b.*\.{_QUERY}\.a?update",
@@ -41,6 +42,11 @@ class Rule(Enum):
         r"subprocess\.(run|call|check_call|check_output|Popen)|(os|posix|nt)\.(system|remove|unlink|rename)",
         r"shutil\.(copy\w*|move|rmtree)|pathlib\..*\.(write_\w+|unlink)|_?io\.open\(\)\.write\w*",
     )
+    DJANGO_CALL = (
+        f"runs the Django task at once, so {_REPEATS}. Write flow.step(partial(task.call, …), name=…), {_ONCE_MORE}",
+        r"django[._]tasks\.[\w.]*Task\(\)(\.using\(\))*\.a?call",
+    )
+    LAST_EFFECT = (f"{_OUTSIDE} it is repeated if the flow fails or crashes after it. Move it into a step.",)
     CHANGING_VALUE = (
         f"{_CHANGES} a key or a later step depends on it. Call it in a step. For the time, use flow.now().",
         r"time\.(time|monotonic|perf_counter)(_ns)?|datetime\.date(time)?\.(now|utcnow|today)",
@@ -77,8 +83,8 @@ class Rule(Enum):
 
     @property
     def holds_flow(self) -> bool:
-        """Whether this mistake means a wrong result. The others cost time, or make the flow fail by themselves."""
-        return self not in (Rule.IMPOSSIBLE_EXCEPT, Rule.MISSING_KEY, Rule.SLEEP)
+        """Whether this mistake means a wrong result. The others cost time, need a retry, or fail by themselves."""
+        return self not in (Rule.LAST_EFFECT, Rule.IMPOSSIBLE_EXCEPT, Rule.MISSING_KEY, Rule.SLEEP)
 
 
 FLOW_METHOD = re.compile(
