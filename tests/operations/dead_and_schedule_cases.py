@@ -60,6 +60,12 @@ def broken_flow(app: App) -> str:
     return str(job.id)
 
 
+def only_broken_flow(app: App) -> str:
+    """Like `broken_flow`, but cancel the earlier ones that were retried, which would die again."""
+    app.jobs.cancel(search="task:order", keep_steps=True)
+    return broken_flow(app)
+
+
 def sleeping_flow(app: App) -> str:
     """Create a flow that sleeps, and return its id."""
 
@@ -112,7 +118,7 @@ DEAD = (
         lambda app, _: app.dead.retry_all_from("now", task="order"),
         "dead retry --task order --from now --yes",
         ("POST", "/dead/retry-from", {"task": "order", "step": "now"}),
-        broken_flow,
+        only_broken_flow,
     ),
     OperationCase(
         "dead.undo", lambda app, one: app.dead.undo(one), "dead undo ID", ("POST", "/dead/ID/undo", {}), broken_flow
