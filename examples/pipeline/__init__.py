@@ -1,0 +1,1 @@
+"""A document pipeline, whose flow owns the jobs of its stages."""
