@@ -1,1 +1,1 @@
-"""A document pipeline, whose flow owns the jobs of its stages."""
+"""A document pipeline, whose flow owns the jobs of its stages. Run it with `make pipeline`."""
