@@ -34,10 +34,11 @@ TASKS = (
     "chunked",
     "handled",
     "handled_flow",
+    "pipeline",
 )
 ONCE = ("once", "limited_once")
 """The tasks with `at_most_once`."""
-FLOWS = ("flow", "limited_flow", "handled_flow")
+FLOWS = ("flow", "limited_flow", "handled_flow", "pipeline")
 HANDLERS = {State.DEAD: "on_failure", State.CANCELLED: "on_cancel"}
 """The handlers of the tasks "handled" and "handled_flow"."""
 BEHAVIOURS = ("fail", "reject", "reject", "fail once", "snooze", "overrun")

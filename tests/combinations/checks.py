@@ -86,6 +86,16 @@ def check_kept_steps(app: App, model: Model) -> None:
                     raise Violation(f"{child} goes on without its flow {job}")
 
 
+def check_trees(app: App, model: Model) -> None:
+    """Check that no child job of a cancelled flow may still start, except to finish work that will then be undone."""
+    for job in model.known_jobs():
+        if job.info.state is State.CANCELLED and job.info.task in FLOWS and job.has_started:
+            for step in app.flows.show(job.info.id).steps:
+                child = model.jobs.get(step.child_id)
+                if child and child.is_unfinished and child.info.cancel_asked is None and not step.undo:
+                    raise Violation(f"{child} goes on without its flow {job}")
+
+
 def check_explanations(app: App, model: Model) -> None:
     """Check that `why` names a real obstacle for each job that an idle worker has left."""
     for job in model.unfinished():

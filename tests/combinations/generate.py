@@ -152,7 +152,7 @@ SOMETIMES: dict[str, tuple[float, Draw]] = {
     "pause_limit": (1, _choices(_LIMITS, _DURATIONS)),
     "resume_limit": (2, _paused("limit")),
     "set_slots": (0.5, _choices((1, 2))),
-    "cancel": (3, _job_in((*PENDING, State.RUNNING))),
+    "cancel": (3, _job_in((*PENDING, State.RUNNING), ("", "", "own", "app"))),
     "cancel_keeping_steps": (3, _job_in((*PENDING, State.RUNNING))),
     "retry": (5, _job_in((State.DEAD,), (False, True))),
     "resolve": (2, _job_in((State.DEAD,))),

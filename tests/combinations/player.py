@@ -83,6 +83,7 @@ class Player:
         checks.check_exclusion(self.model)
         checks.check_cancellations(self.model)
         checks.check_kept_steps(self.app, self.model)
+        checks.check_trees(self.app, self.model)
         self.model.may_restore = False
 
     def _job(self, name: str) -> KnownJob:
@@ -348,10 +349,11 @@ class Player:
 
     # ── single jobs ──
     @step
-    def cancel(self, name: str) -> None:
+    def cancel(self, name: str, tx: str = "") -> None:
         job = self._job(name)
-        if self.app.job(job.info.id).cancel():
-            self._note_cancelled([job])
+        with self._transaction(tx) as (tasks, connection):
+            if tasks.app.job(job.info.id).cancel(tx=connection):
+                self._note_cancelled([job])
 
     @step
     def cancel_keeping_steps(self, name: str) -> None:

@@ -42,6 +42,7 @@ class Tasks:
             ("limited", job, [SLOTS]),
             ("rated", job, [SLOTS, RATE]),
             ("flow", flow, []),
+            ("pipeline", flow, []),
             ("limited_flow", flow, [SLOTS]),
         ):
             app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
@@ -121,7 +122,7 @@ class Tasks:
         self._read_parents(flow)
         spec = self.model.calls[name]
         self.model.note_calls_of_flow(spec)
-        flow.step(self._prepare.call(name), undo=self._reverse)
+        flow.step(self._prepare.call(name), undo=None if spec["task"] == "pipeline" else self._reverse)
         for started in spec.get("starts", ()):
             flow.start(self.call_of(started), key=started["name"])
         match spec.get("children", []):

@@ -52,6 +52,7 @@ def _drain_and_resume(app: App) -> None:
 ACTIONS = {
     # One job
     "cancel": Action(lambda app, job: app.job(job).cancel(), UNFINISHED, discards=True),
+    "cancel in transaction": Action(lambda app, job, tx: app.job(job).cancel(tx=tx), UNFINISHED, discards=True),
     "keep steps": Action(_keep_steps, UNFINISHED, discards=True),
     "snooze": Action(lambda app, job: app.jobs.snooze(job, "5m"), PENDING),
     "hurry": Action(lambda app, job: app.jobs.snooze(job), PENDING),

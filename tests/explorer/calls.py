@@ -5,7 +5,7 @@ from random import Random
 from typing import Any
 
 from tests.explorer.program import Call
-from tests.explorer.tasks import PIECES, SAGAS
+from tests.explorer.tasks import PIECES, PIPELINES, SAGAS
 from tests.explorer.themes import BUSY_KEYS, Style
 
 
@@ -22,7 +22,9 @@ class CallSource:
         rng = self._rng
         call = self._draw_bare(flow_chance=0.8)
         call.options = self._draw_options(call)
-        if call.task in SAGAS or call.task in PIECES:
+        if call.task in PIPELINES:
+            call.children = self._draw_tree(call)
+        elif call.task in SAGAS or call.task in PIECES:
             call.children = tuple(self._draw_child(call) for _ in range(rng.choice((0, 1, 2))))
         if parents and self._sometimes(0.5, "after"):
             call.after = tuple(rng.sample(parents, min(len(parents), rng.choice((1, 1, 2)))))
@@ -38,9 +40,18 @@ class CallSource:
         if self._sometimes(flow_chance, "flows"):
             call.task = "impatient" if rng.random() < 0.15 else SAGAS[self._style.has("handlers")]
             call.waits_with = rng.choice((None, "wait_for", "first"))
+        if self._sometimes(flow_chance, "trees"):
+            call.task = PIPELINES[self._style.has("handlers")]
         if rng.random() < self._style.failure_chance:
             call.first_run = rng.choice(("reject", "reject", "fail"))
         return call
+
+    def _draw_tree(self, parent: Call) -> tuple[Call, ...]:
+        children = tuple(self._draw_child(parent) for _ in range(self._rng.choice((1, 2))))
+        for child in children:
+            if child.task in PIPELINES:
+                child.children = self._draw_tree(child)
+        return children
 
     def _draw_child(self, parent: Call) -> Call:
         call = self._draw_bare(flow_chance=0.2)
@@ -57,7 +68,7 @@ class CallSource:
         options: dict[str, Any] = {}
         if self._style.has(*BUSY_KEYS) or self._sometimes(0.85, "unique"):
             options |= {"unique": rng.choice(self._style.keys), **rng.choice(self._style.conflicts)}
-        if options.get("on_conflict") == "replace" and call.task in (*SAGAS, "impatient"):
+        if options.get("on_conflict") == "replace" and call.task in (*SAGAS, *PIPELINES, "impatient"):
             options["rerun"] = True
         if self._sometimes(0.75, "order"):
             options |= {"order": rng.choice(self._style.keys), **rng.choice(({}, {"order_on_dead": "continue"}))}

@@ -160,9 +160,16 @@ class Client(Process):
         if operation.action == "pause":
             pause = QueuePause(self.server.ticks, began=began)
             history.queue_pauses.append(pause)
-        answer = action.perform(self.app, job.id) if action.states else action.perform(self.app)
-        if operation.action == "cancel" and answer:
+        if operation.action == "cancel in transaction":
+            with self._transaction("read_committed") as tx:
+                answer = action.perform(self.app, job.id, tx)
+                self.linger()
+        else:
+            answer = action.perform(self.app, job.id) if action.states else action.perform(self.app)
+        if operation.action in ("cancel", "cancel in transaction") and answer:
             job.cancelled = min(job.cancelled, history.moment())
+        if operation.action == "cancel" and answer:
+            job.tree_cancelled = min(job.tree_cancelled, history.moment())
         if operation.action == "keep steps":
             history.kept.update(answer)
         if operation.action == "purge":

@@ -30,7 +30,7 @@ class OperationSource:
         weights = {
             self._produce: 4,
             self._work: 8,
-            self._maintain: 4 if style.has("flows", "mailbox", "handlers", "supersede") else 2,
+            self._maintain: 4 if style.has("flows", "trees", "mailbox", "handlers", "supersede") else 2,
             self._act: len(style.actions),
             self._reclaim: 3 if style.loses_workers else 0,
             self._prune: 1 if style.prunes else 0,
@@ -101,7 +101,7 @@ class OperationSource:
         if all(job.is_undo for job in self._history.jobs_in(*states)):
             return None
         tasks = ["resolve"]
-        if self._style.has("flows", "mailbox"):
+        if self._style.has("flows", "trees", "mailbox"):
             tasks.append("deliver")
         if self._style.has("handlers", "supersede"):
             tasks += self._rng.choice((["notices"], ["cancels"], ["cancels", "notices"]))

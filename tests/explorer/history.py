@@ -99,6 +99,8 @@ class Job:
     """Whether it has ever ended. It may have been retried since."""
     succeeded: float = NEVER
     cancelled: float = NEVER
+    tree_cancelled: float = NEVER
+    """When a cancel returned that has locked the flow, and so has seen all of its child jobs."""
     bad_ends: list[int] = field(default_factory=list)
     """The moments at which it was seen to die or to be cancelled."""
     turns: list[int] = field(default_factory=list)

@@ -28,6 +28,8 @@ LIMITS = {
 
 SAGAS = ("saga", "handled_saga")
 """The same flow without and with handlers."""
+PIPELINES = ("pipeline", "handled_pipeline")
+"""Like `SAGAS`, for a flow that has nothing to undo, and so has no undo job that would cancel its children."""
 
 CHECKPOINTED_PIECES = ("first", "second")
 LAST_PIECE = "last"
@@ -142,10 +144,7 @@ def _declare_flows(process: "Process", handlers: dict[str, Any]) -> None:
     def refund(payment: str) -> None:
         process.history.refunds.add(payment)
 
-    @app.task(name="saga", **_OPTIONS)
-    def saga(flow: Flow, name: str, customer: str) -> None:
-        flow.step(pay.call(name), undo=refund)
-        flow.publish("status", "paid")
+    def pipeline(flow: Flow, name: str, customer: str) -> None:
         children = _children_of(process, name)
         if len(children) == 1:
             flow.run(*children.values())
@@ -157,9 +156,16 @@ def _declare_flows(process: "Process", handlers: dict[str, Any]) -> None:
             case "first":
                 flow.first({EVENT: bool, "stop": bool})
         _fail_if_described(process, name)
+
+    def saga(flow: Flow, name: str, customer: str) -> None:
+        flow.step(pay.call(name), undo=refund)
+        flow.publish("status", "paid")
+        pipeline(flow, name, customer)
         flow.publish("status", "done")
 
-    app.task(name="handled_saga", **handlers, **_OPTIONS)(saga.fn)
+    for (plain, handled), function in ((SAGAS, saga), (PIPELINES, pipeline)):
+        app.task(name=plain, **_OPTIONS)(function)
+        app.task(name=handled, **handlers, **_OPTIONS)(function)
 
     @app.task(name="impatient", **_OPTIONS)
     async def impatient(flow: AsyncFlow, name: str, customer: str) -> None:

@@ -50,6 +50,7 @@ FEATURES = {
     ),
     "flows": Feature(("undo", "cancel", "keep steps")),
     "handlers": Feature(("retry", "retry", "cancel", "retry all"), ("handled",)),
+    "trees": Feature(("cancel", "cancel", "cancel in transaction", "retry", "undo")),
     "mailbox": Feature(),
     "schedule": Feature(("pause schedule", "resume schedule")),
     "outbox": Feature(("drain", "delete")),
@@ -64,6 +65,7 @@ THEMES = (
     *("outbox+order", "outbox+after+batch", "outbox+unique", "outbox+mailbox"),
     *("receipts", "receipts+unique", "checkpoints", "checkpoints+unique", "checkpoints+order+after"),
     *("rates", "rates+unique", "rates+order+expiry"),
+    *("trees", "trees+supersede", "trees+handlers+supersede", "trees+unique+order"),
     *("supersede", "supersede+after", "supersede+flows", "outbox+supersede"),
     *("handlers", "handlers+unique+after", "handlers+supersede", "handlers+supersede+flows"),
 )

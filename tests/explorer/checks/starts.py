@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from typing import NamedTuple
+from uuid import UUID
 
 from tests.explorer.history import Enqueued, History, Job, Start
 from tests.explorer.tasks import LIMITS, RATED, STARTS_PER_TICK
@@ -22,6 +23,9 @@ def objections_to(history: History, start: Start, turn: TurnStart) -> Iterator[s
         return
     if start.job.cancelled < turn.moment:
         yield "after its cancellation"
+    flow = history.jobs.get(UUID(start.job.options["flow"])) if "flow" in start.job.options else None
+    if flow and flow.tree_cancelled < turn.moment:
+        yield "after the cancellation of its flow"
     if any(_is_open(history, parent) for parent in _parents_of(history, start)):
         yield "before its parent ended"
     batch = history.batches.get(start.job.label)
