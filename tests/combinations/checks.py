@@ -7,7 +7,7 @@ from uuid import UUID
 
 from relet import App, State
 from relet.job.outcome import Outcome
-from tests.combinations.calls import FLOWS, HANDLERS, unique_key_of
+from tests.combinations.calls import FLOWS, unique_key_of
 from tests.combinations.model import KnownJob, Model, Violation
 
 _LIMITED_TASKS = ("limited", "rated", "limited_flow", "limited_once")
@@ -61,7 +61,7 @@ def _has_reason_for_cancellation(model: Model, job: KnownJob) -> bool:
         newer = model.jobs.get(UUID(error.split()[3]))
         return "unique" in job.spec and (newer is None or unique_key_of(newer.spec) == unique_key_of(job.spec))
     if "has been retried" in error:
-        return job.info.task in HANDLERS.values() and not job.has_started
+        return job.is_handler and not job.has_started
     if "unique key" in error or "deadline" in error:
         return "unique" in job.spec
     if error.startswith("skipped: its dependency"):

@@ -59,6 +59,11 @@ class KnownJob:
         return not self.is_deleted and not self.info.state.ended
 
     @property
+    def is_handler(self) -> bool:
+        """Whether it is a handler, or a copy of one."""
+        return self.info.task in HANDLERS.values()
+
+    @property
     def is_dead(self) -> bool:
         return not self.is_deleted and self.info.state is State.DEAD
 

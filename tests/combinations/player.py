@@ -460,12 +460,17 @@ class Player:
     def purge_queue(self, queue: str) -> None:
         self.app.queues[queue].purge(undo_steps=True)
         jobs = [job for job in self.model.unfinished() if job.info.queue == queue and job.spec]
+        for job in self.model.unfinished():
+            job.may_be_cancelled |= job.is_handler and job.info.queue == queue
         self._note_cancelled(job for job in jobs if job.info.state is not State.RUNNING)
 
     @step
     def cancel_all(self, customer: str) -> None:
         self.app.jobs.cancel(args={"customer": customer}, undo_steps=True)
-        self._note_cancelled(job for job in self.model.unfinished() if job.info.args.get("customer") == customer)
+        jobs = [job for job in self.model.unfinished() if job.info.args.get("customer") == customer]
+        for job in jobs:  # A handler is spared, but a copy of one is not.
+            job.may_be_cancelled = True
+        self._note_cancelled(job for job in jobs if job.spec)
 
     @step
     def retry_all(self, dependents: bool = False, **query: Any) -> None:

@@ -37,6 +37,9 @@ ACCEPTED = {
         "A duplicate gives its idempotency key to a job that ends and is deleted before the duplicate's transaction "
         "commits. The key then outlives the job, and goes on answering repeats of that call."
     ),
+    r"rows: control has rows of jobs that are gone": (
+        "A job ends and is deleted before the call that supersedes it commits. A worker then removes the cancel request."
+    ),
     r"stall: a reclaim waits .* the open transaction of a checkpoint": (
         "A job must not change hands before its checkpoint commits. The server ends such a transaction if it stays idle."
     ),

@@ -135,6 +135,20 @@ def test_job_that_a_flow_starts_supersedes(app: App, t: Harness, index: Task, lo
     assert log == ["indexed 2"]
 
 
+def test_job_cannot_supersede_itself(app: App, t: Harness):
+    @app.task(name="pages", unique="one", on_conflict="supersede")
+    def pages(page: int) -> None:
+        if page == 1:
+            with pytest.raises(UsageError, match="would cancel the running job"):
+                pages.enqueue(2)
+            pages.options(on_conflict="existing", rerun=True).enqueue(2)
+
+    pages.enqueue(1)
+    t.run_until_idle()
+
+    assert [job.state for job in t.enqueued(pages)] == [State.SUCCEEDED] * 2
+
+
 def waits(flow: Flow, revision: int) -> None:
     flow.sleep("1d")
 
