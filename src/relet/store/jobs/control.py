@@ -103,7 +103,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         return states | {job_id: found.get(job_id) for job_id in remaining if found.get(job_id) not in PENDING_STATES}
 
     def honour_cancels(self, limit: int) -> int:
-        """Cancel the jobs that got a cancel request while running, but were queued again. Return their number."""
+        """Cancel the pending jobs that have a cancel request, except those that are locked. Return their number."""
         return min(limit, sum(self._write_batch("cancel requests", _honour_cancels, limit)))
 
     @retry_transient
@@ -146,8 +146,15 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
 
 
 def _honour_cancels(tx: Tx, selection: Selection) -> int:
-    requested = selection.take(tx.all("cancel_overdue", limit=selection.read_limit), "job")
-    return sum(state in PENDING_STATES for state in find_and_cancel(tx, [job_id for (job_id,) in requested]).values())
+    rows = selection.take(tx.all("cancel_overdue", limit=selection.read_limit), "job")
+    requested = [job_id for (job_id,) in rows]
+    if not requested:
+        return 0
+    # A purge or a parent's end locks a job before its request, so waiting could deadlock. The next call finds such a job.
+    moves = [moved for state in PENDING_STATES for moved in _cancel_in_state(tx, state, requested, "purge_lock")]
+    _clear_finished(tx, sorted(set(requested) - {moved.job_id for moved in moves}))
+    _record_cancelled(tx, moves + _cancel_below(tx, moves, BY_FLOW, None))
+    return len(moves)
 
 
 def find_and_cancel(

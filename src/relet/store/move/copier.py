@@ -251,6 +251,7 @@ _ROOTS = (
     *((table, "job_id", "true") for table in (*UNFINISHED, "unique_key", "control", "slot", "order_line", "outbox")),
     ("batch", "id", "ended_at is null"),
     ("step", "child_id", "state = 'open' and child_id is not null"),
+    ("end_notice", "job_id", "due_at = 0"),
     ("crowd", "parent_id", "true"),
     ("share", "last_id", "true"),
     ("firing", "job_id", "job_id is not null and ended_at is null"),
