@@ -83,7 +83,9 @@ class Drain:
         stuck = [job.label for job in self._history.jobs_in(*UNFINISHED)]
         for sweep in SWEEPS:
             if self._maintain((sweep, *FREQUENT)):
-                self._report.add_finding(f"liveness: a job went on only after the task {sweep!r}", stuck)
+                # An enqueue that replaces a job with a cancel request leaves that job's order key to this sweep.
+                if not (sweep == "sweep lines" and self._history.has_attempted("cancel in transaction")):
+                    self._report.add_finding(f"liveness: a job went on only after the task {sweep!r}", stuck)
                 return True
         return False
 
