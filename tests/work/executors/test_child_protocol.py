@@ -32,6 +32,7 @@ def test_job_outcome_sent_by_a_child_process_keeps_all_its_fields_when_decoded()
         checkpoint=9,
         has_enqueued=True,
         error_class="KeyError",
+        hold=("cause", "remedy"),
     )
     assert all(getattr(sent, name) != getattr(Outcome(Ended.SUCCESS), name) for name in Outcome.__struct_fields__)
     done = from_child.decode(msgspec.json.encode(RunFinished(sent, None, (), clean=True)))

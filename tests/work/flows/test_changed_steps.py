@@ -298,6 +298,8 @@ def test_held_flow_shows_its_whole_remedy_everywhere(app: App, shop: Shop):
     assert (key, "1 flow of order held" in text, "retry" in text) == ("flow_held:order", True, False)
     with TestClient(app.dashboard(open_to_all=True)) as site:
         page = html.unescape(site.get(f"/admin/workers/jobs/{job.id}").text)
+        assert '<span class="under">held</span>' in site.get("/admin/workers/flows").text
+    assert app.flows.show(job.id).flow.is_held
     assert f"<b>Before you retry it.</b> {letter.remedy}" in page
     assert "Retry with changed code" in page
 

@@ -35,7 +35,7 @@ from relet.operations.selection import require_job
 from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo, UsageEntry, ValueInfo
-from relet.records.record import compact, to_output
+from relet.records.record import compact, safe_text, to_output
 from relet.rules.costs.costs import spent_text, sum_by_unit, unit_of
 
 
@@ -258,5 +258,5 @@ def run_why(host: CommandHost, args: Namespace, out: Output) -> None:
     from relet.operations.why import why
 
     explanation = host.perform(why, id=resolve_job_id(host.store, args.id))
-    out.record(explanation, lambda: map(out.safe_line, explanation.why))
+    out.record(explanation, lambda: map(safe_text, explanation.why))
     host.print_store_url()

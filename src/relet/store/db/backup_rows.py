@@ -6,7 +6,7 @@ COLUMNS = {
     "job": "id task queue priority args options needs created_at trace event_mark event_tx",
     "finished": "job_id outcome session_id epoch attempt started_at finished_at result error ready_at",
     "dead": "job_id epoch session_id reason error stack attempt crashes failed_at resolved resolved_at resolved_by notes "
-    "task queue error_kind",
+    "task queue error_kind hold_cause remedy",
     "attempt": "job_id epoch session_id started_at ended_at outcome error stack ready_at flow_version error_kind",
     "log_line": "job_id epoch n at level message fields",
     "usage": "job_id epoch n at kind amount unit details",

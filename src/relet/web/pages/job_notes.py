@@ -52,12 +52,13 @@ def job_notes(request: PageRequest, jobs: Iterable[JobInfo]) -> dict[str, JobNot
     if not started:
         return {}
     insights = request.call.store.insights
-    flows = {flow.job_id for flow in insights.flows_by_id([*started])}
+    flows = {flow.job_id: flow for flow in insights.flows_by_id([*started])}
     suspended = [job_id for job_id in flows if started[job_id].state is State.SCHEDULED]
     steps = insights.open_steps(suspended) if suspended and request.may("jobs.steps") else {}
     notes = {
         id_text(job_id): _note(job, steps.get(job_id, ()), is_flow=job_id in flows) for job_id, job in started.items()
     }
+    notes |= {id_text(job_id): JobNote("held", is_flow=True) for job_id, flow in flows.items() if flow.is_held}
     return notes | failure_notes(request, [job_id for job_id in flows if started[job_id].state is State.DEAD])
 
 
