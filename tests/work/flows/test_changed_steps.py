@@ -193,6 +193,16 @@ def test_step_added_before_the_present_wait_passes_the_check_unless_it_has_a_res
 
 
 @one_engine
+def test_check_reads_the_saved_results_behind_an_allowed_step(app: App, shop: Shop):
+    shop.begin(lambda flow: (flow.step(shop.charge.call()), flow.sleep("1h")))
+    shop.deploy(lambda flow: (flow.allow_change("pay"), flow.step(shop.pay.call()), flow.step(shop.charge.call())))
+    assert check_flows(app)[0].ok
+    del app.tasks["charge"]
+    shop.charge = shop._task("charge", int)
+    assert "expected int" in check_flows(app)[0].unfit[0]
+
+
+@one_engine
 def test_allowance_excuses_no_undo(shop: Shop):
     def after(flow):
         flow.allow_change("charge")
