@@ -20,7 +20,7 @@ def record(effect: str, document: int, revision: int, **details: object) -> None
         effects.write(json.dumps({"effect": effect, "document": document, "revision": revision, **details}) + "\n")
 
 
-@app.task(name="pipeline.parse", executor="process", timeout="1m", retry=1)
+@app.task(name="pipeline.parse", executor="process", timeout="1m", max_attempts=2)
 def parse(text: str) -> list[str]:
     if "\N{REPLACEMENT CHARACTER}" in text:
         os._exit(139)  # A parser that is written in C may take its whole process down.

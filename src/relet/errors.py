@@ -220,7 +220,8 @@ class JobFailed(ReletError):
 
     The attributes `error`, `stack` and `attempts` hold its last error, its traceback and its count of failed attempts.
     `kind` is the error's class name, such as "ValueError" or "Reject". Without an exception, it is "TimeoutError",
-    "ProcessDied", "Interrupted" or "DeadlineExceeded". It is empty if a worker of 0.10.0 or earlier has run the job.
+    "ProcessDied", "Interrupted" or "DeadlineExceeded". A flow has the kind of the step or child job that made it fail.
+    It is empty if a worker of 0.10.0 or earlier has run the job.
 
     In a flow, `flow.run` raises this error if its child job fails permanently. The attribute `defect` is then True if
     the cause was a bug, such as a NameError. It is also True if the job has `at_most_once` and was interrupted, so that

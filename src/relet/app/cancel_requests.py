@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast
 from relet.errors import UsageError
 from relet.formats.duration import Duration, to_us
 from relet.formats.textsafe import storable
-from relet.store.flows.tree import request_cancel_of_trees
+from relet.store.dependencies.flow_trees import request_cancel_of_trees
 
 if TYPE_CHECKING:
     from relet.app.enqueue import EnqueueMixin

@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 
 from relet import App, AsyncFlow, Cancel, Flow, Snooze
-from relet.errors import JobCancelled, Refused
+from relet.errors import JobCancelled, JobFailed, Refused
+from relet.job.outcome import Ended
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.helpers import Worker
@@ -228,3 +229,70 @@ def test_undo_of_a_dead_flow_without_an_undo_job_cancels_its_children(app: App, 
     assert (app.job(undo_id).state, app.jobs.list(task="embed")[0].state) == ("succeeded", "cancelled")
     with pytest.raises(Refused, match="undone already"):
         app.dead.undo(job.id)
+
+
+class Video:
+    """A flow with a unique key and a child flow, and nothing to undo."""
+
+    def __init__(self, app: App, t: Harness) -> None:
+        self.effects = []
+
+        @app.task(name="encode", queue="gpu", retry=1)
+        def encode(revision: int) -> None:
+            if revision < 0:
+                raise OSError
+            self.effects.append(f"encoded {revision}")
+
+        @app.task(name="discard")
+        def discard(revision: int) -> None:
+            self.effects.append(f"discarded {revision}")
+
+        @app.task(name="rendition")
+        def rendition(flow: Flow, revision: int) -> None:
+            flow.run(encode.call(revision))
+
+        @app.task(name="publish", unique="video", on_conflict="supersede", on_cancel=discard, version=2)
+        def publish(flow: Flow, revision: int) -> None:
+            flow.run(rendition.call(revision))
+
+        self.publish = publish
+        self.run_all_but_encode = lambda: t.run_at_most({encode: 0})
+
+
+def test_cancel_leaves_no_undo_job_if_the_tree_has_nothing_to_undo(app: App, t: Harness):
+    video = Video(app, t)
+    job = video.publish.enqueue(1)
+    video.run_all_but_encode()
+    job.cancel()
+    assert Counter(each.state for each in app.jobs.walk()) == {"cancelled": 3}
+
+
+def test_handler_and_new_run_wait_for_a_running_grandchild_but_not_for_the_old_version(app: App, t: Harness, bed: Bed):
+    video = Video(app, t)
+    video.publish.enqueue(1)
+    video.run_all_but_encode()
+    gpu = Worker(bed.open(), tasks=["encode"], queues=["gpu"])
+    running = gpu.take()
+    new = video.publish.enqueue(2)
+    for _ in range(5):
+        t.run_until_idle()
+        t.advance(1)
+    assert video.effects == []
+    assert bed.rows("select needs from relet.job where task = 'publish.undo'") == [(None,)]
+
+    gpu.end(running, Ended.CANCEL)
+    t.run_until_idle(skip_ahead=True)
+    assert (new.state, video.effects) == ("succeeded", ["discarded 1", "encoded 2"])
+
+
+def test_retry_of_a_stage_by_filter_skips_that_of_a_superseded_flow(app: App, t: Harness):
+    video = Video(app, t)
+    old = video.publish.enqueue(-1)
+    t.run_until_idle()
+    with pytest.raises(JobFailed) as failed:
+        old.result(0)
+    assert failed.value.kind == "OSError", "A flow has the kind of the job that made it fail."
+    t.advance(1)
+    video.publish.enqueue(2)
+    t.run_until_idle()
+    assert app.dead.retry_all(task="encode") == 0

@@ -11,10 +11,10 @@ from collections.abc import Collection, Sequence
 from relet.job.job import options_of
 from relet.job.steps import UNDO_SUFFIX
 from relet.store.db.db_connection import SqlScript, SqlStep
+from relet.store.dependencies.flow_trees import unfinished_below
 from relet.store.dependencies.next_runs import wait_after_claim
 from relet.store.dependencies.stored_keys import key_range
 from relet.store.dependencies.waits import waits_for
-from relet.store.flows.tree import walk
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
@@ -82,7 +82,7 @@ def unfinished_descendant(flow_id: bytes, undo_id: bytes) -> SqlScript[bytes | N
     `undo_id` is the job that undoes this flow. A job that is itself waiting for `undo_id` is ignored, because waiting
     for it would deadlock.
     """
-    for job_id in (yield from _unfinished_descendants([flow_id])):
+    for job_id in (yield from unfinished_below([flow_id])):
         if not (yield from waits_for([job_id], undo_id, _awaited_by_undo_jobs)):
             return job_id
     return None
@@ -95,9 +95,4 @@ def _awaited_by_undo_jobs(job_ids: Collection[bytes]) -> SqlScript[set[bytes]]:
     undo job notices that and stops waiting.
     """
     flows = yield SqlStep("undo_of_flow", [{"job_id": job_id} for job_id in sorted(job_ids)], fetch=True)
-    return set((yield from _unfinished_descendants([flow_id for (flow_id,) in flows])))
-
-
-def _unfinished_descendants(flows: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    rows = yield from walk(flows, "undo_unfinished_children")
-    return [child if is_open else undo for _, child, _, is_open, undo, undo_is_open in rows if is_open or undo_is_open]
+    return set((yield from unfinished_below([flow_id for (flow_id,) in flows])))

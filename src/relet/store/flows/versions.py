@@ -12,7 +12,7 @@ from __future__ import annotations
 from relet.job.outcome import Ended
 from relet.job.requirements import version_in
 from relet.store.db.db_connection import Tx
-from relet.store.flows.requirement import decode_needs
+from relet.store.db.requirements import decode_needs
 from relet.store.port.flows import FlowRow
 
 _RAISED = (Ended.FAILURE, Ended.REJECT, Ended.RETRY_LATER)

@@ -15,8 +15,8 @@ from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Tx, run_script
 from relet.store.db.ledger import is_rehearsal
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.dependencies.flow_trees import BY_FLOW, request_cancel, request_cancel_below
 from relet.store.flows.reading import read_family
-from relet.store.flows.tree import BY_FLOW, request_cancel, request_cancel_below
 from relet.store.flows.undo import erase_undos, prevent_undos
 from relet.store.jobs.dead import DeadLetterMethods
 from relet.store.jobs.deletion import erase, refuse_if_needed, unneeded

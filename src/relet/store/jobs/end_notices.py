@@ -12,13 +12,14 @@ from functools import partial
 from typing import NamedTuple
 
 from relet.job.job import NewJob, options_of
+from relet.job.newer_code import MAX_WAIT_US
 from relet.job.state import State
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in, run_script
 from relet.store.dependencies.consequences import record_outcomes
+from relet.store.dependencies.flow_trees import request_cancel_below, unfinished_below, walk
 from relet.store.dependencies.next_runs import edge_params
-from relet.store.flows.tree import request_cancel_below, walk
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.jobs.inbox import closed_among
 from relet.store.jobs.reorder import job_params
@@ -40,7 +41,8 @@ class EndNoticeMethods(StoreMethods):
     def consume_end_notices(self, builder: HandlerBuilder, limit: int, after: bytes | None = None) -> NoticeBatch:
         """Act on a page of up to `limit` notices, and delete them. Pass the previous page's `position` as `after`.
 
-        A notice stays if `builder` leaves it to another worker, or if its handler's queue is closed.
+        A notice stays if `builder` leaves it to another worker, or if its handler's queue is closed. That of a cancelled flow
+        stays until its tree has stopped, so that the handler cleans up after the last job.
         """
         with self._db.read() as tx:
             page = [job_id for (job_id,) in tx.all("end_notice_page", past=after or FIRST_ID, limit=limit)]
@@ -83,11 +85,19 @@ def _consume(builder: HandlerBuilder, job_ids: Sequence[bytes], tx: Tx, selectio
     handlers = {job_id: builder.build(job) for job_id, job in ended.items()}
     closed = closed_among(tx, {handler.queue for handler in handlers.values()})
     waiting = {job_id for job_id, handler in handlers.items() if handler.queue in closed}
+    waiting.update(job_id for job_id, job in ended.items() if _is_stopping(tx, job))
     if len(waiting) < len(handlers):
         _enqueue_handlers(tx, ended, {job_id: handlers[job_id] for job_id in handlers if job_id not in waiting})
     done = [notice.job_id for notice in notices if notice.job_id not in waiting]
     tx.many("end_notice_erase", job_params(done))
     return len(done)
+
+
+def _is_stopping(tx: Tx, job: EndedJob) -> bool:
+    """Return whether a job below this cancelled flow is unfinished. The wait is limited, because it could be in a cycle."""
+    return (
+        job.state is State.CANCELLED and job.age_us < MAX_WAIT_US and bool(run_script(tx, unfinished_below([job.id])))
+    )
 
 
 def _enqueue_handlers(tx: Tx, ended: Mapping[bytes, EndedJob], handlers: Mapping[bytes, NewJob]) -> None:

@@ -13,16 +13,17 @@ from msgspec.structs import asdict, replace
 
 from relet.formats.ids import id_text
 from relet.job.job import Flag, NewBatch, NewJob, options_of
+from relet.job.requirements import TREE_NEED
 from relet.job.steps import Naming, SavedEnqueue, StepRow, StepState
 from relet.runtime.clock import jitter
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import SqlScript, Tx, run_script
 from relet.store.db.options import with_changes
+from relet.store.db.requirements import change_needs
+from relet.store.dependencies.flow_trees import BY_FLOW, request_cancel
 from relet.store.dependencies.waits import waits_for, waits_for_any
 from relet.store.flows.reading import step_of
 from relet.store.flows.recording import write_records
-from relet.store.flows.requirement import require_tree_support
-from relet.store.flows.tree import BY_FLOW, request_cancel
 from relet.store.flows.waits import wait_params
 from relet.store.jobs.control import find_and_cancel
 from relet.store.jobs.enqueue import enqueue_in
@@ -40,7 +41,7 @@ def adopt_children(tx: Tx, rows: Sequence[StepRow]) -> None:
     # The flag takes the flow's cancel to `consequences`. A process of 0.10.0 cancels no tree, but leaves a notice.
     tx.many("flow_flag", [{"job_id": flow_id, "flags": int(Flag.REPORTS_END)}])
     if any(row.naming == Naming.AUTOMATIC for row in rows):  # 0.10.0 would raise the wrong error for a direct call.
-        require_tree_support(tx, flow_id)
+        run_script(tx, change_needs(flow_id, lambda _, needs: [*needs, TREE_NEED]))
     # The statement that locked the flow does not see a request that was committed while it waited.
     for (reason,) in tx.all("cancel_reason", job_id=flow_id):
         run_script(tx, request_cancel({row.child_id: reason for row in rows if row.child_id}, BY_FLOW))

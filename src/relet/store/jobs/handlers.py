@@ -27,8 +27,8 @@ from relet.store.dependencies.next_runs import wait_after_claim
 from relet.store.dependencies.waits import waits_for
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES, job_params, read_state
 
-POLL_DELAYS_US = (0, 100 * MS, SECOND, 5 * SECOND, 30 * SECOND)
-"""The pauses of a job that waits for a handler which is not enqueued yet. The last one is repeated."""
+MAX_POLL_DELAY_US = 30 * SECOND
+"""The longest pause of a job that waits for a handler which is not enqueued yet. The pauses double up to this."""
 
 _DROPPED = "the job that it was to handle has been retried"
 _REPORTS_END = int(Flag.REPORTS_END)
@@ -48,7 +48,7 @@ def may_follow_handler(claim: Claim) -> bool:
 
 def held_for_handler(claim: Claim) -> Claim:
     """Return the claim with the outcome that gives its job back. A customer's hold goes first."""
-    delay_us = POLL_DELAYS_US[min(options_of(claim.options).false_starts, len(POLL_DELAYS_US) - 1)]
+    delay_us = min(100 * MS * (2 ** min(options_of(claim.options).false_starts, 10) - 1), MAX_POLL_DELAY_US)
     reason = "waits for the on_failure or on_cancel handler of an earlier run"
     return replace(claim, hold=claim.hold or Outcome(Ended.WAIT, error=reason, delay_us=delay_us, started=False))
 

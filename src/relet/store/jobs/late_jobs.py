@@ -24,7 +24,7 @@ from relet.rules.monitoring.run_conditions import LiveWorker
 from relet.runtime.clock import jitter
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Params, Row, Tx, now_in
-from relet.store.flows.requirement import decode_needs
+from relet.store.db.requirements import decode_needs
 from relet.store.jobs.turn import write_settles
 from relet.store.metrics.run_stats import count_runs
 from relet.store.metrics.workers import live_worker, session_row, session_rows

@@ -1,4 +1,4 @@
--- Find the jobs that a cancellation reaches through flows. See `flows/tree.py`, and `Family` in `port/flows.py`.
+-- Find the jobs that a cancellation reaches through flows. See `dependencies/flow_trees.py`, and `Family` in `port/flows.py`.
 
 -- name: tree_to_cancel
 -- tags: bulk
@@ -14,6 +14,43 @@ select s.job_id, s.child_id, (select count(*) from relet.flow c where c.job_id =
 from relet.step s
 where s.job_id = :job_id and s.round = (select f.round from relet.flow f where f.job_id = :job_id and f.undoes is null)
   and s.child_id is not null and s.state <> 'done' and s.value is null;
+
+-- name: tree_unfinished
+-- Return a flow's child jobs that may be unfinished, and whether each is a flow. Each row goes on with whether the child is
+-- unfinished, its undo job if that was released, and whether that job is unfinished.
+select c.flow_id, c.id, (select count(*) from relet.flow f where f.job_id = c.id),
+       (select j.id from relet.job j where j.id = c.id) is not null
+       and coalesce((select e.job_id from relet.finished e where e.job_id = c.id),
+                    (select d.job_id from relet.dead d where d.job_id = c.id)) is null,
+       c.undo_id,
+       (select j.id from relet.job j where j.id = c.undo_id) is not null
+       and coalesce((select e.job_id from relet.finished e where e.job_id = c.undo_id),
+                    (select d.job_id from relet.dead d where d.job_id = c.undo_id)) is null
+from (
+    select s.job_id as flow_id, s.child_id as id, (
+        select f.undo_id from relet.flow f
+        where f.job_id = s.child_id
+          and (f.released = Undo.RELEASED
+               or (select e.outcome from relet.finished e where e.job_id = s.child_id) = 'cancelled')) as undo_id
+    from relet.step s
+    where s.job_id = :job_id and s.state <> 'done' and coalesce(s.child_id, s.job_id) <> s.job_id
+      and (s.state = 'open' or s.error_kind <> 'JobCancelled'
+           or (select f.job_id from relet.flow f where f.job_id = s.child_id) is not null)) c;
+
+-- name: tree_undos
+-- tags: bulk
+-- Return a flow's records that have an undo or a child flow, with whether they have the latter and the former.
+select s.job_id, s.child_id, (select count(*) from relet.flow c where c.job_id = s.child_id), s.undo is not null
+from relet.step s
+where s.job_id = :job_id and s.round > 0
+  and (s.undo is not null or (select c.job_id from relet.flow c where c.job_id = s.child_id) is not null);
+
+-- name: undo_held
+-- tags: bulk
+-- Return a flow with its undo job, if that still waits for the flow's end.
+select f.job_id, f.undo_id from relet.flow f
+where f.job_id = :job_id
+  and (select e.outcome is null from relet.edge e where e.child_id = f.undo_id and e.parent_id = f.job_id);
 
 -- name: tree_fatal_children
 -- tags: bulk

@@ -35,26 +35,6 @@ where f.job_id = :job_id and (select d.resolved from relet.dead d where d.job_id
 -- Return a job with its task, and its options, which hold its unique key.
 select j.id, j.task, j.options from relet.job j where j.id = :job_id;
 
--- name: undo_unfinished_children
--- Return the child jobs of a flow that have not succeeded, for `tree.walk`. Each row goes on with whether the child is
--- unfinished, its undo job if that was released, and whether that job is unfinished.
-select c.flow_id, c.id, (select count(*) from relet.flow f where f.job_id = c.id),
-       (select j.id from relet.job j where j.id = c.id) is not null
-       and coalesce((select e.job_id from relet.finished e where e.job_id = c.id),
-                    (select d.job_id from relet.dead d where d.job_id = c.id)) is null,
-       c.undo_id,
-       (select j.id from relet.job j where j.id = c.undo_id) is not null
-       and coalesce((select e.job_id from relet.finished e where e.job_id = c.undo_id),
-                    (select d.job_id from relet.dead d where d.job_id = c.undo_id)) is null
-from (
-    select s.job_id as flow_id, s.child_id as id, (
-        select f.undo_id from relet.flow f
-        where f.job_id = s.child_id
-          and (f.released = Undo.RELEASED
-               or (select e.outcome from relet.finished e where e.job_id = s.child_id) = 'cancelled')) as undo_id
-    from relet.step s
-    where s.job_id = :job_id and s.state <> 'done' and coalesce(s.child_id, s.job_id) <> s.job_id) c;
-
 -- name: order_pass
 -- Replace the head of a line with the job `:id`. The caller has locked the line.
 update relet.order_line set job_id = :id where job_id = :job_id;

@@ -34,6 +34,21 @@ def walk(flow_ids: Iterable[bytes], statement: str) -> SqlScript[list[Row]]:
     return rows
 
 
+def unfinished_below(flow_ids: Iterable[bytes]) -> SqlScript[list[bytes]]:
+    """Return the unfinished jobs below these flows, including the undo jobs of child flows that are being undone."""
+    rows = yield from walk(flow_ids, "tree_unfinished")
+    return [child if is_open else undo for _, child, _, is_open, undo, undo_is_open in rows if is_open or undo_is_open]
+
+
+def needless_undos(flow_ids: Iterable[bytes]) -> SqlScript[dict[bytes, bytes]]:
+    """Return the waiting undo job of each of these flows whose whole tree has no step with an undo, by flow."""
+    undo_ids: dict[bytes, bytes] = {}
+    for flow_id, undo_id in (yield SqlStep("undo_held", [{"job_id": each} for each in sorted(flow_ids)], fetch=True)):
+        if not any(has_undo for *_, has_undo in (yield from walk([flow_id], "tree_undos"))):
+            undo_ids[flow_id] = undo_id  # noqa: PERF403  a comprehension cannot yield
+    return undo_ids
+
+
 def request_cancel(reasons: Mapping[bytes, str], by: str, grace_us: int | None = None) -> SqlScript[None]:
     """Request the cancel of these jobs, each with its reason. Without `grace_us`, the worker's `cancel_grace` applies.
 
