@@ -28,6 +28,7 @@ class ChangeKind(StrEnum):
     SKIPPED = "skipped"
     FIELD = "field"
     ADDED = "added"
+    BRANCH = "branch"
 
 
 class ChangedStep(NamedTuple):
@@ -48,7 +49,7 @@ class ChangedStep(NamedTuple):
 
     @property
     def advice(self) -> str:
-        return f"make sure that no later step relies on the new arguments, as in job {self.job_id}: relet flows check"
+        return f"make sure that no later step relies on the new arguments, as in this flow: relet flows watch {self.job_id}"
 
 
 def allowance(row: StepRow) -> str:
@@ -67,12 +68,18 @@ def describe_change(kind: ChangeKind, row: StepRow, detail: str) -> tuple[str, s
         return f"the saved value of {row.label} has the field {detail}, which this code drops", _is_unused(detail)
     if kind is ChangeKind.ADDED:
         return f"{row.label} would begin before the wait that the flow has reached", _is_extra(row, detail)
+    if kind is ChangeKind.BRANCH:
+        return (
+            f"{row.label} would run now, although it stands under a condition and the flow has passed it by",
+            f"flows that have begun should get {row.event}, and the same condition decides nothing else for them",
+        )
     if row.kind is StepKind.WAIT:
         return f"{row.label} has received an answer, which this code ignores", "that answer no longer matters"
-    return (
-        f"{row.label} has run, but this code goes on as if it had not",
-        f"no later step repeats or replaces what {row.event} has done, as a bill for the full amount would",
+    harmless_if = (
+        f"no later step repeats or replaces what {row.event} has done, as a bill for the full amount would, and the code "
+        "still has every step that completes or releases it"
     )
+    return f"{row.label} has run, but this code goes on as if it had not", harmless_if
 
 
 def left_path(would: str, saved: StepRow, *, added: StepRow | None = None, may_be_removed: bool = False) -> FlowHeld:
@@ -82,8 +89,9 @@ def left_path(would: str, saved: StepRow, *, added: StepRow | None = None, may_b
         instead = _only_if(_is_extra(added, saved.event), added)
     elif may_be_removed and saved.naming != Naming.AUTOMATIC:
         instead = _only_if(f"you have deleted {saved.event} from the code, and this flow should end now", saved)
+    hint = " Its arguments identify such a call, so they may have changed." if saved.naming == Naming.AUTOMATIC else ""
     return FlowHeld(
-        f"This flow {would}, but has not reached {saved.label}, which an earlier run has saved.",
+        f"This flow {would}, but has not reached {saved.label}, which an earlier run has saved.{hint}",
         f"{_RESTORE} {instead}{_RETRY}",
     )
 

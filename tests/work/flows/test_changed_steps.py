@@ -366,3 +366,85 @@ def test_check_does_not_make_an_effect_that_follows_the_last_step(app: App, t: H
     needs_approval.append(True)
     t.run_until_idle()
     assert (job.state, receipt.exists()) == ("succeeded", True)
+
+
+@pytest.mark.parametrize("how", ["step", "direct call", "enqueue"])
+def test_step_that_a_changed_condition_adds_fails_the_check(app: App, t: Harness, how: str):
+    edit = {"tiers": ["gold"], "allowed": "nothing"}
+
+    @app.task(name="discount")
+    def discount() -> None: ...
+
+    def by_step(flow: Flow) -> None:
+        flow.allow_change(edit["allowed"])
+        if "silver" in edit["tiers"]:
+            flow.step(discount.call())
+        flow.wait_for("go")
+
+    def by_call(flow: Flow) -> None:
+        flow.allow_change(edit["allowed"])
+        if "silver" in edit["tiers"]:
+            discount()
+        flow.wait_for("go")
+
+    def by_enqueue(flow: Flow) -> None:
+        flow.allow_change(edit["allowed"])
+        if "silver" in edit["tiers"]:
+            discount.enqueue()
+        flow.wait_for("go")
+
+    app.task({"step": by_step, "direct call": by_call, "enqueue": by_enqueue}[how]).enqueue()
+    t.run_until_idle()
+    assert changes(app) == []
+    edit["tiers"].append("silver")
+    ((kind, _, allow),) = changes(app)
+    assert kind == "branch"
+    edit["allowed"] = allow.split("'")[1]
+    assert changes(app) == []
+
+
+@dataclass
+class Settings:
+    instalments: int = 3
+    unrelated: int = 0
+
+
+class Stripe:
+    calls = 0
+
+    def pay(self, _cents: int) -> None:
+        self.calls += 1
+
+
+class Adyen(Stripe): ...
+
+
+FEE = 10
+SETTINGS = Settings()
+GATEWAY = Stripe()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "is_change"),
+    [
+        ("FEE", 20, True),
+        ("SETTINGS", Settings(instalments=4), True),
+        ("GATEWAY", Adyen(), True),
+        ("SETTINGS", Settings(unrelated=1), False),
+        ("GATEWAY", Stripe(), False),
+    ],
+)
+def test_module_level_value_that_a_lambda_reads_fails_the_check_but_holds_no_flow(
+    app: App, t: Harness, monkeypatch, name: str, value: object, is_change: bool
+):
+    @app.task
+    def order(flow: Flow) -> None:
+        flow.step(lambda: GATEWAY.pay(1200 // SETTINGS.instalments + FEE), name="pay", key=0)
+        flow.sleep("1h")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    monkeypatch.setitem(globals(), name, value)
+    assert changes(app) == [("arguments", "pay[0]", "flow.allow_change('pay')")] * is_change
+    t.play("2h")
+    assert job.state == "succeeded"

@@ -79,7 +79,8 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
         findings = report_flows(app, task, mistakes, out)
         has_workers = any(session.live and not session.sends_only for session in store.insights.sessions())
     if args.deploy and not (findings.ok or (findings.stop_deploy and has_workers)):
-        out.info("the deploy may go on, because stopping it would protect no flow")
+        why = "no worker is running that it could keep" if findings.stop_deploy else "it would protect no flow"
+        out.info(f"the deploy is not stopped, because {why}")
         return Exit.OK
     return Exit.OK if findings.ok else Exit.UNHEALTHY
 
@@ -113,6 +114,8 @@ def report_flows(app: App, task: str, mistakes: list[FlowMistake], out: Output) 
     counts = [plural(count, noun) for noun, count in (("error", errors), ("warning", len(mistakes) - errors)) if count]
     warnings = f"; {' and '.join(counts)} about the code" if counts else ""
     out.info(f"checked {plural(len(checks), 'flow')}, {failed:,} with problems{warnings}; nothing was changed")
+    if failed:
+        out.info("each kind of edit is explained in docs/how-to/change-flows.md")
     if undone := sum(bool(flow.undone) for flow in checks):
         out.info(f"{plural(undone, 'flow')} would be undone")
     if timed_out := sum(bool(flow.timed_out) for flow in checks):

@@ -3,6 +3,7 @@
 alter table relet.attempt add column error_kind text;
 alter table relet.dead add column error_kind text;
 alter table relet.step add column child_error_kind text;
+alter table relet.step add column globals_digest integer;
 alter table relet.control add column has_default_grace integer not null default 0;
 
 alter table relet.end_notice add column is_muted integer not null default 0;

@@ -5,14 +5,18 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence, Sized
 from contextlib import suppress
+from decimal import Decimal
+from enum import Enum
 from functools import lru_cache, partial
 from hashlib import blake2b
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, cast
 
 import msgspec
 
 from relet.app.tasks.task import AnyTask, Call
+
+_CONSTANTS = (str, int, float, Decimal, Enum)
 
 
 class Digester:
@@ -116,3 +120,27 @@ def inputs_of(step: Callable[..., Any], flow: CodeType) -> object:
             if name not in flow.co_freevars and (is_in_flow or not isinstance(value, list | set | dict)):
                 captured[name] = len(cast("Sized", value)) if isinstance(value, list | set) else value
     return step.__defaults__, captured
+
+
+def globals_of(step: object) -> dict[str, object]:
+    """Return the module-level constants and settings that a lambda names, and the class of each other object, such as a client.
+
+    No property is evaluated, because that could have an effect.
+    """
+    if not (isinstance(step, FunctionType) and step.__name__ == "<lambda>"):
+        return {}
+    names = step.__code__.co_names
+    found: dict[str, object] = {}
+    for name in step.__globals__.keys() & names:
+        value: object = step.__globals__[name]
+        kind = type(value)
+        if issubclass(kind, _CONSTANTS):
+            found[name] = value
+        elif issubclass(kind, ModuleType | type) or hasattr(kind, "model_dump") or dataclasses.is_dataclass(kind):
+            fields: Mapping[str, object] = getattr(value, "__dict__", {})
+            found |= {
+                f"{name}.{field}": fields[field] for field in names if issubclass(type(fields.get(field)), _CONSTANTS)
+            }
+        elif not callable(value):
+            found[name] = kind.__name__
+    return found

@@ -12,21 +12,21 @@ where r.session_id = w.session_id and r.epoch = w.epoch;
 -- name: step_write
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
                         undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state,
-                        digest, source_digest, off_path, early_event, breaker, holder_id)
+                        digest, source_digest, globals_digest, off_path, early_event, breaker, holder_id)
 select w.job_id, w.round, w.name, w.key, w.seq, w.kind, w.state, w.started_at, nullif(w.ended_at, 0), nullif(w.due_at, 0),
        w.tries, w.doubt, w.task, w.args, w.undo, nullif(w.child_id, w.job_id), nullif(w.batch_id, w.job_id), w.value,
        w.error_kind, w.error, w.stack, w.pending, nullif(w.result_no, 0), nullif(w.defect, 0), w.naming,
-       w.retry_state, nullif(w.digest, 0), nullif(w.source_digest, 0),
+       w.retry_state, nullif(w.digest, 0), nullif(w.source_digest, 0), w.globals_digest,
        nullif(w.off_path, 0), nullif(w.early_event, 0), w.breaker, nullif(w.holder_id, w.job_id)
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :kind_texts, :state_texts,
             :started_at_integers, :ended_at_integers, :due_at_integers, :tries_integers, :doubt_integers, :task_texts,
             :args_texts, :undo_texts, :child_ids, :batch_ids, :value_texts, :error_kind_texts, :error_texts, :stack_texts,
             :pending_integers, :result_no_integers, :defect_integers, :naming_integers, :retry_state_texts,
-            :digest_integers, :source_digest_integers, :off_path_integers, :early_event_integers,
+            :digest_integers, :source_digest_integers, :globals_digest_integers, :off_path_integers, :early_event_integers,
             :breaker_texts, :holder_ids)
     as w(job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args, undo, child_id,
          batch_id, value, error_kind, error, stack, pending, result_no, defect, naming, retry_state, digest, source_digest,
-         off_path, early_event, breaker, holder_id)
+         globals_digest, off_path, early_event, breaker, holder_id)
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
@@ -38,12 +38,12 @@ where relet.step.state = 'open';
 
 -- name: step_done
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
-                        error_kind, error, stack, pending, result_no, naming, digest, source_digest)
+                        error_kind, error, stack, pending, result_no, naming, digest, source_digest, globals_digest)
 select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, (select relet.now_us()), 0, 0, w.task, w.value,
-       '', '', '', Pending.NOTHING, nullif(w.result_no, 0), w.naming, w.digest, w.source_digest
+       '', '', '', Pending.NOTHING, nullif(w.result_no, 0), w.naming, w.digest, w.source_digest, w.globals_digest
 from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts,
-            :result_no_integers, :naming_integers, :digest_integers, :source_digest_integers)
-    as w(job_id, round, name, key, seq, started_at, task, value, result_no, naming, digest, source_digest)
+            :result_no_integers, :naming_integers, :digest_integers, :source_digest_integers, :globals_digest_integers)
+    as w(job_id, round, name, key, seq, started_at, task, value, result_no, naming, digest, source_digest, globals_digest)
 on conflict (job_id, round, name, key) do update
 set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
     result_no = excluded.result_no, defect = null, digest = excluded.digest
@@ -78,8 +78,9 @@ asked as materialized (
         -- This condition forces the session's row to be locked first.
         case when me.sessions >= 0 then :job_ids end, :epoch_integers, :first_integers, :round_integers, :name_texts,
         :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts, :result_no_integers, :naming_integers,
-        :digest_integers, :source_digest_integers)
-        as w(job_id, epoch, first, round, name, key, seq, started_at, task, value, result_no, naming, digest, source_digest)
+        :digest_integers, :source_digest_integers, :globals_digest_integers)
+        as w(job_id, epoch, first, round, name, key, seq, started_at, task, value, result_no, naming, digest, source_digest,
+             globals_digest)
     left join lateral (select h.session_id, h.epoch from relet.running h where h.job_id = w.job_id offset 0 for update) r on true),
 firsts as materialized (
     select array_agg(a.job_id) as job_ids from asked a where a.stands and a.first = 1),
@@ -93,9 +94,9 @@ flagged as (
     update relet.running r set flags = r.flags | Flag.FLOW where r.job_id = any((select job_ids from firsts)::uuid[])),
 done as (
     insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
-                            error_kind, error, stack, pending, result_no, naming, digest, source_digest)
+                            error_kind, error, stack, pending, result_no, naming, digest, source_digest, globals_digest)
     select a.job_id, a.round, a.name, a.key, a.seq, 'step', 'done', a.started_at, a.now, 0, 0, a.task, a.value,
-           '', '', '', Pending.NOTHING, nullif(a.result_no, 0), a.naming, a.digest, a.source_digest
+           '', '', '', Pending.NOTHING, nullif(a.result_no, 0), a.naming, a.digest, a.source_digest, a.globals_digest
     from asked a where a.stands
     on conflict (job_id, round, name, key) do update
     set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
