@@ -331,12 +331,12 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
     assert app.flows.show(job.id) == before
 
 
-def test_check_does_not_advise_waking_a_flow_that_only_its_higher_version_lets_go_on(app, cli, monkeypatch):
+def test_check_does_not_advise_waking_a_flow_that_a_new_version_would_hold(app, cli, monkeypatch):
     started(app)
     monkeypatch.setitem(sys.modules, "next_release", code := module_from_spec(ModuleSpec("next_release", None)))
     code.app = declare(App(app.url), version=2)
     report = cli("flows", "check", "-A", "next_release", status=6)
-    assert ("only the higher version allows this" in report, "jobs snooze" in report) == (True, False)
+    assert ("would be held: This flow would begin page" in report, "jobs snooze" in report) == (True, False)
 
 
 def test_check_explains_flows_that_give_up(app, cli, monkeypatch):

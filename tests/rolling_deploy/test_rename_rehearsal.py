@@ -1,4 +1,4 @@
-"""Follow the upgrade guide's rename with real workers, while orders keep arriving, and count the payments.
+"""Follow the guide's rename of a step with real workers, while orders keep arriving, and count the payments.
 
 The renamed task and the named call are taken from the guide. The provider ignores a repeated idempotency key.
 """
@@ -18,7 +18,7 @@ from tests.upgrade.test_side_by_side import MixedDeployment
 
 pytestmark = pytest.mark.system  # The last release comes from git.
 
-GUIDE = ROOT / "docs/how-to/upgrade.md"
+GUIDE = ROOT / "docs/how-to/change-flows.md"
 PURPOSES = ("deposit", "shipping", "gift", "fee", "rest")
 
 CODE = """

@@ -98,6 +98,7 @@ DELIBERATE_SCANS = {
         "stuck_lost_event": "step",
         "restored_waits": "step",
         "stuck_held_flow": "dead flow",
+        "stuck_held_for_code": "dead",
         "stuck_paused_customer": "scheduled",
         "stuck_paused_limit": "gate waiting",
         "stuck_undeclared_limit": "gate",

@@ -57,6 +57,7 @@ BY_TYPE: dict[str, list[Case]] = {
     "Catchup": [*words("skip"), Case(2.0, 2)],
     "Version": [Case(1), Case(1.0), Case("1")],
     "Executor": words("thread"),
+    "Handler": [Case(value, refused=True) for value in (print, True, [print])],
     "OnConflict": words("replace"),
     "OnDepFailure": words("run"),
     "OrderOnDead": words("continue"),

@@ -40,6 +40,8 @@ class DeadJob(Record, frozen=True):
     resolved_at: datetime | None
     resolved_by: RedactedText | None
     notes: RedactedText | None
+    error_kind: str = ""
+    """The class name of the last error, such as "TimeoutError", or "" if it is not known."""
     hold_cause: RedactedText | None = None
     """If the job is a held flow, why Relet has stopped it."""
     remedy: RedactedText | None = None

@@ -468,8 +468,8 @@ def test_periodic_task_class_is_rejected_if_it_inherits_a_misspelt_option(lite: 
 
 
 def test_class_based_scheduled_tasks_support_every_option_of_the_routine_decorator() -> None:
-    """Only a flow has a `version`."""
-    assert set(RoutineOptions.__annotations__) - set(Routine.__annotations__) == {"version"}
+    """Only a flow has a `version`. The handlers are not annotated, because a class may have methods with their names."""
+    assert set(RoutineOptions.__annotations__) - set(Routine.__annotations__) == {"version", "on_failure", "on_cancel"}
 
 
 @pytest.mark.parametrize(

@@ -105,7 +105,7 @@ def test_task_options_such_as_durations_and_sizes_are_parsed_when_the_task_is_de
         ({"unique": "k:{c}"}, r"\{c\} is not a parameter"),
         ({"unique": "k:{a"}, "key template"),
         ({"on_conflict": "raise"}, "Set unique="),
-        ({"unique": "k", "on_conflict": "explode"}, "'existing', 'raise', 'replace' or 'debounce'"),
+        ({"unique": "k", "on_conflict": "explode"}, "'existing', 'raise', 'replace', 'supersede' or 'debounce'"),
         ({"unique": "k", "on_conflict": "debounce"}, "needs a time window"),
         (
             {"unique": "k", "on_conflict": "raise", "debounce": "1s"},

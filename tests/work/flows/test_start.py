@@ -13,7 +13,7 @@ from relet.store.port.flows import StepRecord, WriteMode
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import one_engine
-from tests.work.flows.queries import steps, undo_job
+from tests.work.flows.queries import steps
 
 
 @pytest.mark.slow
@@ -65,7 +65,7 @@ def test_job_started_by_a_flow_survives_the_flows_cancellation(app: App, t: Harn
     job = order.enqueue()
     t.run_until_idle(skip_ahead=True)
 
-    assert (undo_job(app, job).state, app.job(started[0]).result(0)) == ("succeeded", "sent")
+    assert (job.state, app.job(started[0]).result(0)) == ("cancelled", "sent")
 
 
 def test_flow_that_starts_a_duplicate_job_gets_the_existing_job(app: App, t: Harness):

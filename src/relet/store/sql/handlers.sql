@@ -39,8 +39,9 @@ on conflict (job_id) do update set is_muted = 1;
 update relet.end_notice set due_at = :never_at where job_id = :job_id;
 
 -- name: end_notice_unshelve
-update relet.end_notice set due_at = 0
-where job_id = :job_id and exists (select 1 from relet.job j where j.id = :job_id and relet.has_handlers());
+-- tags: bulk
+update relet.end_notice as n set due_at = 0
+where job_id = :job_id and (select 1 from relet.job j where j.id = n.job_id and relet.has_handlers()) = 1;
 
 -- name: end_notice_of_task
 -- Return the jobs of a task whose handler may be about to be enqueued, with their options.
