@@ -162,6 +162,45 @@ def test_started_child_with_undo_finishes_and_is_reversed(app: App, t: Harness, 
     assert ledger == ["charge", "charge", "refund"] * has_started
 
 
+@pytest.mark.parametrize("is_grandchild", [False, True])
+def test_undo_waits_for_a_cancelled_job_that_is_still_running(app: App, t: Harness, bed: Bed, is_grandchild: bool):
+    dropped = []
+
+    @app.task
+    def create_table() -> str:
+        return "staging"
+
+    @app.task
+    def drop_table(name: str) -> None:
+        dropped.append(name)
+
+    @app.task(name="load", queue="gpu")
+    def load() -> None: ...
+
+    @app.task
+    def load_all(flow: Flow) -> None:
+        flow.run(load.call())
+
+    @app.task
+    def catalogue(flow: Flow) -> None:
+        flow.step(create_table.call(), undo=drop_table)
+        flow.run(load_all.call() if is_grandchild else load.call())
+
+    job = catalogue.enqueue()
+    t.run_at_most({load: 0})
+    gpu = Worker(bed.open(), tasks=["load"], queues=["gpu"])
+    running = gpu.take()
+    job.cancel()
+    for _ in range(5):
+        t.run_until_idle()
+        t.advance(1)
+    assert dropped == []
+
+    gpu.end(running, Ended.CANCEL)
+    t.run_until_idle(skip_ahead=True)
+    assert dropped == ["staging"]
+
+
 @one_engine
 def test_running_flow_does_not_handle_the_cancel_of_its_own_children(app: App, t: Harness):
     """The flow was claimed just before the cancel, and its worker has not heard of that yet."""

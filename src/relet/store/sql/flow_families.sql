@@ -37,6 +37,12 @@ from (
       and (s.state = 'open' or s.error_kind <> 'JobCancelled'
            or (select f.job_id from relet.flow f where f.job_id = s.child_id) is not null)) c;
 
+-- name: tree_job_stopping
+-- tags: bulk
+-- Return this job if it is still running although it has a cancel request.
+select r.job_id from relet.running r
+where r.job_id = :job_id and (select c.job_id from relet.control c where c.job_id = :job_id) is not null;
+
 -- name: tree_undos
 -- tags: bulk
 -- Return a flow's records that have an undo or a child flow, with whether they have the latter and the former.

@@ -137,7 +137,10 @@ threshold halves.
 
 _FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR | Flag.REPORTS_END)
 _ADAPTED = int(Flag.REPORTS_END)
-"""Marks the jobs of an adapter, such as Celery's. Their callers read results from that library's own backend."""
+"""Marks the jobs of an adapter, such as Celery's. Their callers read results from that library's own backend.
+
+A job with a handler has the same flag, so its result may linger too.
+"""
 
 
 class SettleTimer:

@@ -74,13 +74,17 @@ class Undo:
     async def run(self) -> None:
         """Undo the flow.
 
-        First cancel its unfinished child jobs and undo its failed child flows. Then undo its steps, newest first.
+        First cancel its unfinished child jobs and undo its failed child flows. When the cancelled jobs have stopped
+        running, undo its steps, newest first. Otherwise such a job could write to what an undo has just removed.
 
         If a step cannot be undone, the remaining steps are still undone. Reject is then raised at the end, with a list
         of the steps that could not be undone.
         """
+        rows = await self._call_store(self._read_and_cancel)
+        if rows:
+            await self._poll_until_none(self._read_stopping_descendant)
         not_undone: list[str] = []
-        for row in reversed(await self._call_store(self._read_and_cancel)):
+        for row in reversed(rows):
             try:
                 await self._undo(row)
             except (NotFound, PayloadError) as error:
@@ -100,15 +104,25 @@ class Undo:
         The undo job polls the children instead of depending on them. A dependency could cause a deadlock with a later
         job that has the same order key.
         """
-        run = self._flow.run
-        if run.options.unique is None and run.options.order is None:
-            return
-        if (job_id := await self._call_store(self._read_unfinished_descendant)) is not None:
-            delay_us = min(MAX_POLL_DELAY_US, SECOND << min(run.claim.epoch - 1, 10))
+        options = self._flow.run.options
+        if options.unique is not None or options.order is not None:
+            await self._poll_until_none(self._read_unfinished_descendant)
+
+    async def _poll_until_none(self, read_job_id: Callable[[], bytes | None]) -> None:
+        """Suspend the undo job for a while if `read_job_id` finds a job to wait for."""
+        if (job_id := await self._call_store(read_job_id)) is not None:
+            delay_us = min(MAX_POLL_DELAY_US, SECOND << min(self._flow.run.claim.epoch - 1, 10))
             with self._flow.waiter:
                 await self._flow.waiter.halt(
                     Outcome(Ended.WAIT, error=f"waits for job {id_text(job_id)}", delay_us=delay_us, resumes=True)
                 )
+
+    def _read_stopping_descendant(self) -> bytes | None:
+        own_flow = self._flow.journal.flow
+        if own_flow is None or own_flow.undoes is None:
+            return None
+        with self._app._shared_store.use() as store:
+            return store.insights.stopping_descendant(own_flow.undoes)
 
     def _read_unfinished_descendant(self) -> bytes | None:
         own_flow = self._flow.journal.flow
