@@ -37,3 +37,33 @@ def test_job_page_shows_flow_steps_as_they_run_and_lets_the_user_answer_an_appro
             page.locator(".steps li", has_text="emitted by").wait_for()
         page.close()
     assert errors == []
+
+
+@pytest.mark.filterwarnings("ignore:.*running event loop")  # The loop is Playwright's.
+@pytest.mark.system
+def test_flow_page_counts_its_grandchildren_as_they_end(new_page, errors, tmp_path):
+    app, go_on = App(f"sqlite:///{tmp_path}/jobs.db"), threading.Event()
+
+    @app.task(name="embed")
+    def embed(page: int) -> None:
+        if page == 0:
+            go_on.wait(300)
+
+    @app.task
+    def chapter(flow: Flow) -> None:
+        flow.run_all({page: embed.call(page) for page in range(3)})
+
+    @app.task
+    def book(flow: Flow) -> None:
+        flow.run(chapter.call())
+
+    job, page = book.enqueue(), new_page()
+    with app, ServerThread(app, open_to_all=True) as server:
+        page.goto(f"{server.base}/jobs/{job.id}")
+        succeeded = page.locator("[data-live=tree] tr[data-k=embed] [data-l=Succeeded]")
+        with app.worker():
+            succeeded.filter(has_text="2").wait_for()
+            go_on.set()
+            succeeded.filter(has_text="3").wait_for()
+        page.close()
+    assert errors == []
