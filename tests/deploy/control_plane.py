@@ -19,7 +19,7 @@ from tests.failover.patroni import free_ports
 from tests.support.programs import require_etcd, require_program
 from tests.support.waiting import until
 
-CONTROLLERS = "deployment,replicaset,resourcequota,serviceaccount,horizontalpodautoscaling"
+CONTROLLERS = "deployment,replicaset,job,resourcequota,serviceaccount,horizontalpodautoscaling"
 
 
 @dataclass(frozen=True)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from uuid import uuid4
 
@@ -109,6 +111,38 @@ def test_example_installs_and_upgrades_also_under_an_autoscaler(namespace: Names
         namespace.helm(*deploy, "--set", f"image={image},worker.replicas=null")
         assert replicas(namespace) == expected | {SCALED: count}
         await_rollout(namespace, image)
+
+
+def upgrade_with_check(namespace: Namespace, image: str, phase: str) -> int:
+    """Upgrade with the chart's hook, end its pod in that phase as a node would, and return Helm's exit code."""
+    with ThreadPoolExecutor() as threads:
+        helm = threads.submit(
+            namespace.run, "helm", "upgrade", "relet", CHART, "--set", f"image={image}", "--timeout=2m"
+        )
+        until(lambda: pods(namespace, image), pause=0.2)
+        (pod,) = [one for one in namespace.list("pods") if one["spec"]["containers"][0]["image"] == image]
+        assert pod["spec"]["containers"][0]["args"] == ["flows", "check", "--deploy"]
+        status = json.dumps({"status": {"phase": phase}})
+        namespace.kubectl("patch", "pod", pod["metadata"]["name"], "--subresource=status", "--patch", status)
+        return helm.result().returncode
+
+
+def test_failed_flow_check_stops_an_upgrade_but_no_install_or_rollback(namespace: Namespace) -> None:
+    def images() -> set[str]:
+        return {one["spec"]["template"]["spec"]["containers"][0]["image"] for one in namespace.list("deployments")}
+
+    assert namespace.run("helm", "install", "relet", CHART, "--set", "image=shop:1").returncode == 0
+    assert upgrade_with_check(namespace, "shop:2", "Failed") != 0
+    assert images() == {"shop:1"}
+
+    assert upgrade_with_check(namespace, "shop:3", "Succeeded") == 0
+    assert images() == {"shop:3"}
+
+    assert namespace.run("helm", "rollback", "relet", "1").returncode == 0
+    assert images() == {"shop:1"}
+
+    assert namespace.run("helm", "upgrade", "relet", CHART, "--set", "image=shop:2,flowCheck=false").returncode == 0
+    assert images() == {"shop:2"}
 
 
 def test_new_beat_waits_until_the_old_one_has_ended(namespace: Namespace) -> None:
