@@ -46,7 +46,7 @@ def test_random_test_scenarios_can_include_every_kind_of_action():
 
 @pytest.mark.slow
 def test_random_operation_sequences_break_no_invariant_on_sqlite(sqlite_stage: Stage):
-    for seed in range(30):
+    for seed in (*range(30), 46):  # No earlier seed draws the task "once".
         sqlite_stage.run(seed)
 
     assert {*OPTIONS, "tx", "shared chunk", "on_failure", "on_cancel"} - (+sqlite_stage.effects).keys() == set()
