@@ -70,7 +70,7 @@ def describe_change(kind: ChangeKind, row: StepRow, detail: str) -> tuple[str, s
         return f"{row.label} would begin before the wait that the flow has reached", _is_extra(row, detail)
     if kind is ChangeKind.BRANCH:
         return (
-            f"{row.label} would run now, although it stands under a condition and the flow has passed it by",
+            f"{row.label} would run now, although the flow has passed its place, in a condition or a loop",
             f"flows that have begun should get {row.event}, and the same condition decides nothing else for them",
         )
     if row.kind is StepKind.WAIT:
@@ -116,7 +116,8 @@ def renamed_field(saved: StepRow, field: str, successor: str) -> FlowHeld:
     return FlowHeld(
         f"The saved value of {saved.label} has the field {field}, which this code drops, and lacks {successor}, which "
         "would get its default. That looks like a renamed field, whose value would be lost.",
-        f"Give the field its old name back, or keep that as its name in JSON with an alias. "
+        "Give the field its old name back, or keep that as its name in JSON with an alias. With an alias, a pydantic "
+        "model also needs populate_by_name=True, or it ignores the new name when your code builds it. "
         f"{_only_if(f'{successor} is no new name for {field}, and {_is_unused(field)}', saved)}{_RETRY}",
     )
 

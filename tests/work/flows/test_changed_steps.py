@@ -257,6 +257,7 @@ def test_renamed_field_holds_the_flow_and_a_removed_one_fails_the_check(app: App
 
     payout(app, shop, source, make(cents=0, fee_cents=0))
     assert "has the field fee, which this code drops, and lacks fee_cents" in shop.hold_of(job)
+    assert "populate_by_name=True" in app.dead.get(job.id).remedy
     payout(app, shop, source, model(cents=0, fee_cents=pydantic.Field(0, alias="fee")))
     app.dead.retry(job.id)
     t.run_until_idle()
@@ -296,6 +297,21 @@ def test_check_shows_one_flow_for_equal_findings_and_the_safe_way_first(app: App
     head, finding, _waits, safe, instead = capsys.readouterr().out.splitlines()
     assert (head.startswith("PROBLEM  order: 3 flows, such as"), "other arguments" in finding) == (True, True)
     assert ("flow.version" in safe, instead.endswith(": flow.allow_change('mail')")) == (True, True)
+
+
+@one_engine
+def test_check_advises_on_a_renamed_event_and_on_a_changed_type(app: App, t: Harness, shop: Shop, capsys):
+    def loan(flow, decision=bool, signed="signed"):
+        flow.wait_for("decided", decision)
+        flow.wait_for(signed)
+
+    shop.begin(loan)
+    app.emit("decided", True)
+    t.run_until_idle()
+    shop.deploy(partial(loan, signed="contract.signed"))
+    assert (run_check(app), "keep sending that under its old name" in capsys.readouterr().out) == (6, True)
+    shop.deploy(partial(loan, decision=Line))
+    assert (run_check(app), "restore its type" in capsys.readouterr().out) == (6, True)
 
 
 def test_held_flow_shows_its_whole_remedy_everywhere(app: App, shop: Shop):
