@@ -48,6 +48,8 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
             remedy = one_line(f"{letter.hold_cause} {letter.remedy}" if letter.hold_cause else letter.error)
             advice_for_hold = f"{remedy} Only after that change: relet dead retry {id_text(row.id)}"
             situation = replace(situation, error="", attempt=0, dead_advice=advice_for_hold)
+        elif not dead_advice and situation.dead_reason != DeadReason.INTERRUPTED:
+            situation = replace(situation, dead_advice=_advice_on_newer_job(row))
     sentences = _explain_job(call.store.insights, situation)
     return WhyJob(UUID(bytes=row.id), row.state, sentences)
 
@@ -87,6 +89,20 @@ def _advice_on_obstacles(insights: Insights, row: JobRow) -> str:
             f"flow: relet why {id_text(bytes.fromhex(options_of(row.options).flow or ''))}"
         )
     return ""
+
+
+def _advice_on_newer_job(row: JobRow) -> str:
+    """Return the advice for a dead job that a newer one with its key makes obsolete, or else "".
+
+    Looking for that job could read many finished ones, so it is left to the dry run.
+    """
+    options = options_of(row.options)
+    if options.unique is None or not options.rerun:
+        return ""
+    return (
+        "If a newer job has had its unique key, a retry can overwrite newer data. To find out before you run it again: "
+        f"relet dead retry {id_text(row.id)} --dry-run"
+    )
 
 
 def _explain_job(insights: Insights, job: JobSituation) -> list[str]:

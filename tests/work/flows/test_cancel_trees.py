@@ -324,6 +324,16 @@ def test_handler_and_new_run_wait_for_a_running_grandchild_but_not_for_the_old_v
     assert (new.state, video.effects) == ("succeeded", ["discarded 1", "encoded 2"])
 
 
+def test_why_advises_a_dry_run_before_the_retry_of_a_flow_that_may_be_superseded(app: App, t: Harness):
+    video = Video(app, t)
+    old = video.publish.enqueue(-1)
+    t.run_until_idle()
+    t.advance(1)
+    video.publish.enqueue(2)
+    t.run_until_idle()
+    assert app.why(old.id)[0].endswith(f"relet dead retry {old.id} --dry-run")
+
+
 def test_retry_of_a_stage_by_filter_skips_that_of_a_superseded_flow(app: App, t: Harness):
     video = Video(app, t)
     old = video.publish.enqueue(-1)
