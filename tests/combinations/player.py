@@ -228,8 +228,8 @@ class Player:
         """Cut the runs with `at_most_once` short, for their cancellation or else for a deploy."""
         for run in [run for run in self.open_runs if run.run.claim.task in ONCE]:
             self.open_runs.remove(run)
-            is_cancelled = self.model.jobs[run.job_id].info.cancel_asked is not None
-            self._settle(run.stopped(Ended.CANCEL if is_cancelled else Ended.RELEASE))
+            reason = self.model.jobs[run.job_id].info.cancel_asked
+            self._settle(run.stopped(Ended.RELEASE, "stopped") if reason is None else run.stopped(Ended.CANCEL, reason))
 
     @step
     def give_back(self) -> None:

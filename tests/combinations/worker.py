@@ -40,9 +40,9 @@ class OpenRun(NamedTuple):
     def settle(self) -> SettleAnswer:
         return self.worker.settle(self.run, self.outcome)
 
-    def stopped(self, ended: Ended) -> "OpenRun":
+    def stopped(self, ended: Ended, reason: str) -> "OpenRun":
         """Return the run as it would be if its worker had stopped it just before its end."""
-        self.run.stop = RunStop(ended, "stopped")
+        self.run.stop = RunStop(ended, reason)
         return self._replace(outcome=self.run.returned(None))
 
 
