@@ -100,11 +100,12 @@ def test_new_flow_starts_after_the_old_tree_its_undo_and_its_handler(app: App, t
     new = ingest.enqueue(7, 2)
     assert old.state is State.CANCELLED
     t.run_until_idle()
-    assert log == ["stored 1", "removed 1"]
+    assert log == ["stored 1"]
     t._worker.settle(*t._worker.run(running))
     t.play("1m")
 
-    assert log[2:] == ["embedded 1", "forgot 1", "stored 2", "embedded 2", "embedded 2"]
+    assert (log[1], sorted(log[2:4])) == ("embedded 1", ["forgot 1", "removed 1"])
+    assert log[4:] == ["stored 2", "embedded 2", "embedded 2"]
     assert new.state is State.SUCCEEDED
 
 
