@@ -31,6 +31,7 @@ from relet.job.state import State
 from relet.job.steps import Naming, StepKey, StepKind, StepRow, StepState
 from relet.job.stored_texts import UNSERIALISABLE_PREFIX
 from relet.runtime.clock import SECOND
+from relet.store.port.store import Insights
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepWork, name_of, queue_option
 from relet.work.flows.recorder import OUTAGES, outage_outcome
@@ -82,7 +83,7 @@ class Undo:
         """
         rows = await self._call_store(self._read_and_cancel)
         if rows:
-            await self._poll_until_none(self._read_stopping_descendant)
+            await self._wait_for_job(lambda insights, flow_id: insights.stopping_descendant(flow_id))
         not_undone: list[str] = []
         for row in reversed(rows):
             try:
@@ -104,32 +105,27 @@ class Undo:
         The undo job polls the children instead of depending on them. A dependency could cause a deadlock with a later
         job that has the same order key.
         """
-        options = self._flow.run.options
-        if options.unique is not None or options.order is not None:
-            await self._poll_until_none(self._read_unfinished_descendant)
+        run = self._flow.run
+        if run.options.unique is None and run.options.order is None:
+            return
+        await self._wait_for_job(lambda insights, flow_id: insights.unfinished_descendant(flow_id, run.claim.job_id))
 
-    async def _poll_until_none(self, read_job_id: Callable[[], bytes | None]) -> None:
-        """Suspend the undo job for a while if `read_job_id` finds a job to wait for."""
-        if (job_id := await self._call_store(read_job_id)) is not None:
+    async def _wait_for_job(self, find_job: Callable[[Insights, bytes], bytes | None]) -> None:
+        """Suspend the undo job for a while if `find_job`, given the id of the flow, returns a job to wait for."""
+
+        def read() -> bytes | None:
+            own_flow = self._flow.journal.flow
+            if own_flow is None or own_flow.undoes is None:
+                return None
+            with self._app._shared_store.use() as store:
+                return find_job(store.insights, own_flow.undoes)
+
+        if (job_id := await self._call_store(read)) is not None:
             delay_us = min(MAX_POLL_DELAY_US, SECOND << min(self._flow.run.claim.epoch - 1, 10))
             with self._flow.waiter:
                 await self._flow.waiter.halt(
                     Outcome(Ended.WAIT, error=f"waits for job {id_text(job_id)}", delay_us=delay_us, resumes=True)
                 )
-
-    def _read_stopping_descendant(self) -> bytes | None:
-        own_flow = self._flow.journal.flow
-        if own_flow is None or own_flow.undoes is None:
-            return None
-        with self._app._shared_store.use() as store:
-            return store.insights.stopping_descendant(own_flow.undoes)
-
-    def _read_unfinished_descendant(self) -> bytes | None:
-        own_flow = self._flow.journal.flow
-        if own_flow is None or own_flow.undoes is None:
-            return None
-        with self._app._shared_store.use() as store:
-            return store.insights.unfinished_descendant(own_flow.undoes, own_flow.job_id)
 
     async def _call_store(self, call: Callable[[], T]) -> T:
         with self._flow.waiter:
