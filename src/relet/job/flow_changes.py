@@ -70,7 +70,7 @@ def describe_change(kind: ChangeKind, row: StepRow, detail: str) -> tuple[str, s
         return f"{row.label} would begin before the wait that the flow has reached", _is_extra(row, detail)
     if kind is ChangeKind.BRANCH:
         return (
-            f"{row.label} would run now, although the flow has passed its place, in a condition or a loop",
+            f"{row.label} would run now, in a condition or a loop that the flow has already passed",
             f"flows that have begun should get {row.event}, and the same condition decides nothing else for them",
         )
     if row.kind is StepKind.WAIT:

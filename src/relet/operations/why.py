@@ -100,7 +100,7 @@ def _advice_on_newer_job(row: JobRow) -> str:
     if options.unique is None or not options.rerun:
         return ""
     return (
-        "If a newer job has had its unique key, a retry can overwrite newer data. To find out before you run it again: "
+        "A retry can overwrite newer data if a later job has used the same unique key. Check that first: "
         f"relet dead retry {id_text(row.id)} --dry-run"
     )
 

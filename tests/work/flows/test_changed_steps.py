@@ -309,7 +309,7 @@ def test_check_advises_on_a_renamed_event_and_on_a_changed_type(app: App, t: Har
     app.emit("decided", True)
     t.run_until_idle()
     shop.deploy(partial(loan, signed="contract.signed"))
-    assert (run_check(app), "keep sending that under its old name" in capsys.readouterr().out) == (6, True)
+    assert (run_check(app), "keep sending it under its old name" in capsys.readouterr().out) == (6, True)
     shop.deploy(partial(loan, decision=Line))
     assert (run_check(app), "restore its type" in capsys.readouterr().out) == (6, True)
 

@@ -185,7 +185,7 @@ def _advice(flow: FlowCheck) -> Iterator[str]:
         for change in _distinct(flow.changes):
             yield f"Only if {change.harmless_if}, write this at the top of the flow instead: {change.allow}"
         if flow.stranded:
-            yield "If it waits for an event, keep sending that under its old name too."
+            yield "If you have renamed the event, keep sending it under its old name too."
             yield f"Only if it may go on without that wait, wake it after the deploy: relet jobs snooze {flow.id} --due now"
     elif flow.error or flow.unfit:
         yield "If a saved value no longer fits, restore its type, and give each new parameter or field a default."
